@@ -20,7 +20,7 @@ pub(crate) async fn close_watch<H: Host>(cluster: &SimCluster<H>, member: Addres
     let create =
         RequestUnion::CreateRequest(pb::WatchCreateRequest { key: "closed".into(), ..Default::default() });
     requests.send(pb::WatchRequest { request_union: Some(create) }).ok()?;
-    let Some(Ok(created)) = client.within(responses.recv()).await? else { return None };
+    let Some(Ok(created)) = client.await_or_time_out(responses.recv()).await? else { return None };
     let cancel = RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: created.watch_id });
     requests.send(pb::WatchRequest { request_union: Some(cancel) }).ok()?;
     drop(requests);

@@ -38,7 +38,7 @@ struct EndpointClient<H: Host> {
     key: Bytes,
     has_deleted: bool,
     /// The newest revision that the member has acknowledged, and the process that did so.
-    acknowledged: Option<(Process, i64)>,
+    newest_acknowledged: Option<(Process, i64)>,
 }
 
 /// Runs a client at `member` until the time `until`.
@@ -56,10 +56,10 @@ pub(crate) async fn stay_at<H: Host>(
         .certified(true)
         .as_root()
         .on_one_connection()
-        .sending(metadata);
+        .with_metadata(metadata);
     let key = format!("endpoint/{number}").into();
     let mut this =
-        EndpointClient { cluster, client, rng, member, key, has_deleted: false, acknowledged: None };
+        EndpointClient { cluster, client, rng, member, key, has_deleted: false, newest_acknowledged: None };
     if this.rng.chance(500_000) {
         this.watch_until(until);
     }
@@ -82,7 +82,9 @@ impl<H: Host> EndpointClient<H> {
     fn with_drawn_timeout(&self) -> Client<H> {
         let knobs = &self.cluster.knobs;
         if self.rng.chance(500_000) {
-            return self.client.with_timeout(self.rng.between(knobs.write_time(), 2 * knobs.election()));
+            return self
+                .client
+                .with_timeout(self.rng.between(knobs.write_time(), 2 * knobs.election_timeout()));
         }
         self.client.clone()
     }
@@ -107,7 +109,7 @@ impl<H: Host> EndpointClient<H> {
         if member == self.member
             && let Some(header) = outcome.reply().and_then(|reply| reply.header())
         {
-            self.acknowledged = process.map(|process| (process, header.revision));
+            self.newest_acknowledged = process.map(|process| (process, header.revision));
         }
         outcome
     }
@@ -119,7 +121,7 @@ impl<H: Host> EndpointClient<H> {
             0..=4 => drop(client.call(self.member, pb::RangeRequest { serializable: true, ..get }).await),
             5 => drop(client.call(self.member, get).await),
             6 => drop(client.call(self.member, pb::HashKvRequest::default()).await),
-            7 | 8 => self.watch_until(self.cluster.host.now() + self.cluster.knobs.election()),
+            7 | 8 => self.watch_until(self.cluster.host.now() + self.cluster.knobs.election_timeout()),
             _ => self.take_snapshot(&client).await,
         }
     }
@@ -144,7 +146,7 @@ impl<H: Host> EndpointClient<H> {
     async fn take_snapshot(&self, client: &Client<H>) {
         let cluster = &self.cluster;
         let is_saved = back_up(client, self.member, 0).await;
-        let Some((process, acknowledged)) = self.acknowledged else { return };
+        let Some((process, acknowledged)) = self.newest_acknowledged else { return };
         let Some(handle) = cluster.handle(self.member) else { return };
         if cluster.process(self.member) != Some(process) {
             return;

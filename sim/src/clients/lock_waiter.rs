@@ -147,7 +147,7 @@ impl<'a, H: Host> Waiter<'a, H> {
             if !self.client.call_eventually(release).await {
                 return false;
             }
-            cluster.eventually(self.until_nothing_is_owed(process)).await.is_none()
+            cluster.eventually(self.wait_until_no_response_is_due(process)).await.is_none()
         };
         let is_overdue = tokio::select! {
             biased;
@@ -169,7 +169,7 @@ impl<'a, H: Host> Waiter<'a, H> {
 
     /// Returns once `process` is found to owe the waiter no response: the waiter's key was not written by the end of
     /// the faults, or the process does not know of it.
-    async fn until_nothing_is_owed(&self, process: Process) {
+    async fn wait_until_no_response_is_due(&self, process: Process) {
         self.cluster.host.sleep(self.cluster.fault_phase_left()).await;
         loop {
             self.cluster.host.sleep(POLL_INTERVAL).await;

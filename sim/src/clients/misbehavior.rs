@@ -37,7 +37,7 @@ impl<H: Host> Worker<H> {
     /// Returns a random duration between 100 µs, far less than a commit takes, and one election timeout.
     pub(super) fn random_delay(&self) -> Micros {
         let knobs = &self.cluster.knobs;
-        self.rng.log_between(100, knobs.election())
+        self.rng.log_between(100, knobs.election_timeout())
     }
 
     /// Returns a client for one call, with the given `timeout`. At the rate `gives_up` it gets a random timeout
@@ -84,7 +84,7 @@ impl<H: Host> Worker<H> {
 
     /// Saves a request that is about to be sent, so that a misbehaving client can replay it later. Sometimes also sends
     /// a duplicate right away.
-    pub(super) fn remember(&self, call: &Call) {
+    pub(super) fn save_for_replay(&self, call: &Call) {
         if self.manners.repeats > 0 && !matches!(call, Call::Range(_)) {
             lock(&self.shared.requests).push(call.clone());
             if self.rng.chance(self.manners.repeats) {
@@ -176,7 +176,7 @@ impl<H: Host> Worker<H> {
 
     /// Sometimes starts a client that logs in just before or during the auth change `step`, and keeps using its token
     /// despite errors. Returns the requests that restore what the change removes.
-    pub(super) async fn race(&self, step: AuthStep) -> Vec<Call> {
+    pub(super) async fn race_auth_change(&self, step: AuthStep) -> Vec<Call> {
         if !self.rng.chance(self.manners.races) {
             return Vec::new();
         }
@@ -207,7 +207,7 @@ impl<H: Host> Worker<H> {
     /// Starts a client that logs in as `user` once, and sends [`TOKEN_USES`] requests with that token.
     fn keep_a_token(&self, user: String) {
         let number = STALE_TOKEN_CLIENTS + self.cluster.probe.turn("token kept through a change");
-        let client = self.client.other(number);
+        let client = self.client.anonymous_client(number);
         client.become_user(Some(user));
 
         let mut uses = Vec::with_capacity(TOKEN_USES);

@@ -25,13 +25,13 @@ impl Passwords {
     }
 
     /// Returns the password of `user` with the sequence number `number`.
-    fn word(user: &str, number: u32) -> String {
+    fn password(user: &str, number: u32) -> String {
         format!("{user}'s {number}")
     }
 
     /// Returns the initial password of `user`.
     pub fn first(user: &str) -> String {
-        Self::word(user, 0)
+        Self::password(user, 0)
     }
 
     /// Issues a new password for `user`. Root always keeps its initial password, so that the operator can still log in.
@@ -42,18 +42,18 @@ impl Passwords {
         let mut counts = self.lock();
         let count = counts.entry(user.to_owned()).or_insert(0);
         *count += 1;
-        Self::word(user, *count)
+        Self::password(user, *count)
     }
 
     /// Returns the passwords that `user` may currently have: the most recent ones, newest first, and then the initial
     /// one.
-    pub(super) fn likely(&self, user: &str) -> Vec<String> {
+    pub(super) fn possible_passwords(&self, user: &str) -> Vec<String> {
         let newest = self.lock().get(user).copied().unwrap_or(0);
         let oldest = (newest + 1).saturating_sub(PASSWORDS_TRIED_MAX);
         let mut numbers: Vec<u32> = (oldest..=newest).rev().collect();
         if oldest > 0 {
             numbers.push(0);
         }
-        numbers.into_iter().map(|number| Self::word(user, number)).collect()
+        numbers.into_iter().map(|number| Self::password(user, number)).collect()
     }
 }

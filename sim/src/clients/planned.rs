@@ -32,7 +32,7 @@ impl<H: Host> Workload<H> for PlannedClients {
         for (steps, number) in plan.clients.iter().zip(1..) {
             let client = Client::new(cluster.clone(), number, plan.knobs.patience)
                 .knowing(passwords.clone())
-                .sending(metadata)
+                .with_metadata(metadata)
                 .certified(number <= plan.knobs.certified);
             let worker = Worker::new(cluster.clone(), client, plan, shared.clone());
             cluster.host.spawn(Process::SIMULATOR, Box::pin(worker.work(steps.clone())));

@@ -27,7 +27,7 @@ fn needs_no_leader(call: &Call) -> bool {
 
 /// Describes what a member did wrong, if it redirected a call that it must not, or let one time out that it must
 /// redirect. `held` is the time for which it had the call, and `error` its response.
-pub(super) fn wrong(
+pub(super) fn violation(
     call: &Call,
     is_go_client: bool,
     served: &Served,

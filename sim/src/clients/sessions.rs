@@ -65,7 +65,7 @@ const LATE_RENEWALS: usize = 12;
 const LATE_PAUSE_MAX: Micros = 16_000;
 
 fn put_once(key: &Bytes, value: Bytes, lease: i64) -> Call {
-    guarded(
+    guarded_txn(
         key,
         0,
         OpRequest::RequestPut(pb::PutRequest { key: key.clone(), value, lease, ..Default::default() }),
@@ -74,7 +74,7 @@ fn put_once(key: &Bytes, value: Bytes, lease: i64) -> Call {
 
 /// Builds a transaction that executes `op` only if the create revision of `key` equals `created`. With 0, the key must
 /// not exist.
-fn guarded(key: &Bytes, created: i64, op: OpRequest) -> Call {
+fn guarded_txn(key: &Bytes, created: i64, op: OpRequest) -> Call {
     let compare = pb::Compare {
         result: pb::compare::CompareResult::Equal as i32,
         target: pb::compare::CompareTarget::Create as i32,
@@ -88,7 +88,7 @@ fn guarded(key: &Bytes, created: i64, op: OpRequest) -> Call {
 
 /// Builds the no-op put with which a member claims a lock key that several calls share. One such operation in the
 /// history stands for any number of these puts.
-fn rewrite(key: &Bytes) -> Call {
+fn claim_put(key: &Bytes) -> Call {
     let put =
         pb::PutRequest { key: key.clone(), ignore_value: true, ignore_lease: true, ..Default::default() };
     txn_of(OpRequest::RequestPut(put)).into()
@@ -99,13 +99,13 @@ fn is_recorded<H: Host>(cluster: &SimCluster<H>, call: &Call) -> bool {
     cluster.record(|history| history.ops.iter().any(|op| op.call == *call))
 }
 
-fn deleted(key: &Bytes) -> pb::DeleteRangeRequest {
+fn delete_request(key: &Bytes) -> pb::DeleteRangeRequest {
     pb::DeleteRangeRequest { key: key.clone(), ..Default::default() }
 }
 
 /// Returns the lease that a grant of `id` created, or `None` if the grant failed. If the lease already exists, it is
 /// returned too, because a misbehaving client uses it as its own.
-fn session(id: i64, ttl: i64, outcome: Outcome) -> Option<pb::LeaseGrantResponse> {
+fn granted_lease(id: i64, ttl: i64, outcome: Outcome) -> Option<pb::LeaseGrantResponse> {
     match outcome {
         Outcome::Ok(Reply::LeaseGrant(granted)) => Some(granted),
         Outcome::Refused { message, .. } if message == Refusal::LeaseExists.to_string() => {
@@ -132,15 +132,15 @@ pub(crate) async fn queue_for<H: Host>(
     // A stalled member repeats the call at its relay target.
     let again = again || is_recorded(&client.cluster, &create) || client.cluster.has(ScenarioOption::Relay);
     client.note_done_for(member, create);
-    if again && !is_recorded(&client.cluster, &rewrite(&key)) {
-        client.note_done_for(member, rewrite(&key));
+    if again && !is_recorded(&client.cluster, &claim_put(&key)) {
+        client.note_done_for(member, claim_put(&key));
     }
     if election && again {
         let put = pb::PutRequest { key: key.clone(), value: value.clone(), lease, ..Default::default() };
         client.note_done_for(member, txn_of(OpRequest::RequestPut(put)).into());
     }
     // If the call fails, the member deletes its key, possibly long before the client learns of the failure.
-    let cleanup = client.note_done_for(member, deleted(&key).into());
+    let cleanup = client.note_done_for(member, delete_request(&key).into());
 
     let call = if election {
         electionpb::CampaignRequest { name, lease, value }.into()
@@ -202,7 +202,7 @@ pub(super) async fn proclaim<H: Host>(
         lease: queue_key.lease,
         ..Default::default()
     };
-    let write = guarded(&queue_key.key, queue_key.rev, OpRequest::RequestPut(put));
+    let write = guarded_txn(&queue_key.key, queue_key.rev, OpRequest::RequestPut(put));
     let note = client.note_done_for(member, write);
     let request = electionpb::ProclaimRequest { leader: Some(queue_key), value };
     let outcome = client.call_once(member, request.into()).await;
@@ -212,13 +212,13 @@ pub(super) async fn proclaim<H: Host>(
 }
 
 pub(super) async fn resign<H: Host>(client: &Client<H>, member: Address, queue_key: LeaderKey) {
-    let delete = OpRequest::RequestDeleteRange(deleted(&queue_key.key));
-    client.note_done_for(member, guarded(&queue_key.key, queue_key.rev, delete));
+    let delete = OpRequest::RequestDeleteRange(delete_request(&queue_key.key));
+    client.note_done_for(member, guarded_txn(&queue_key.key, queue_key.rev, delete));
     client.call_once(member, electionpb::ResignRequest { leader: Some(queue_key) }.into()).await;
 }
 
 pub(super) async fn unlock<H: Host>(client: &Client<H>, member: Address, key: Bytes) -> Outcome {
-    client.note_done_for(member, deleted(&key).into());
+    client.note_done_for(member, delete_request(&key).into());
     client.call_once(member, lockpb::UnlockRequest { key }.into()).await
 }
 
@@ -230,7 +230,7 @@ impl<H: Host> Worker<H> {
         let id =
             if !reused_ids.is_empty() && self.rng.chance(750_000) { *self.rng.pick(reused_ids) } else { 0 };
         let outcome = self.call(pb::LeaseGrantRequest { ttl, id }).await;
-        session(id, ttl, outcome)
+        granted_lease(id, ttl, outcome)
     }
 
     /// Acquires a lock or wins an election through the member's service, and holds it for a while. Then it releases the
@@ -241,7 +241,7 @@ impl<H: Host> Worker<H> {
         let lease = granted.id;
         let ttl = granted.ttl as u64 * SECOND;
         let stop_renewing =
-            if step.renew { Some(self.renew(vec![lease], ttl / 3, usize::MAX)) } else { None };
+            if step.renew { Some(self.spawn_renewals(vec![lease], ttl / 3, usize::MAX)) } else { None };
 
         let queue_key = self.wait_for_turn(step, lease).await;
         // Without renewals, the client treats its session as over from the earliest time at which the lease may expire.
@@ -336,7 +336,7 @@ impl<H: Host> Worker<H> {
 
     /// Spawns a task that renews `leases` every `pause`, up to `times` times, and switches members when a call's
     /// outcome is unknown. Setting the returned flag stops the task.
-    fn renew(&self, leases: Vec<i64>, pause: Micros, times: usize) -> Arc<AtomicBool> {
+    fn spawn_renewals(&self, leases: Vec<i64>, pause: Micros, times: usize) -> Arc<AtomicBool> {
         let stop: Arc<AtomicBool> = Arc::default();
         let cluster = self.cluster.clone();
         let client = self.client.clone();
@@ -451,7 +451,7 @@ impl<H: Host> Worker<H> {
                 if let Some(OpResponse::ResponseRange(range)) = op.response
                     && let Some(kv) = range.kvs.first()
                 {
-                    return Some(decoded(kv).create_revision);
+                    return Some(decode_kv(kv).create_revision);
                 }
             }
             return None;
@@ -475,7 +475,7 @@ impl<H: Host> Worker<H> {
             ..Default::default()
         };
         let Outcome::Ok(Reply::Range(found)) = self.call(request).await else { return None };
-        let oldest = decoded(found.kvs.first()?);
+        let oldest = decode_kv(found.kvs.first()?);
         Some(oldest.create_revision == created)
     }
 }
@@ -512,7 +512,7 @@ impl<H: Host> LeaseHolder<H> {
             let id = self.ids.get(usize::from(number)).copied().unwrap_or(0);
             let grant = pb::LeaseGrantRequest { ttl: self.step.ttl, id };
             let outcome = self.call(grant).await;
-            let Some(granted) = session(id, self.step.ttl, outcome) else { continue };
+            let Some(granted) = granted_lease(id, self.step.ttl, outcome) else { continue };
             let key = key(self.step.key.wrapping_add(number));
             let value = format!("{:x}", granted.id).into_bytes().into();
             let put = pb::PutRequest { key, value, lease: granted.id, ..Default::default() };
@@ -588,6 +588,6 @@ impl<H: Host> LeaseHolder<H> {
 }
 
 /// Decodes a key-value from a response. Invalid bytes give the default value, and are left for the oracles to report.
-fn decoded(raw: &RawKeyValue) -> Kv {
+fn decode_kv(raw: &RawKeyValue) -> Kv {
     Kv::from_raw(raw).unwrap_or_default()
 }

@@ -60,10 +60,10 @@ pub(super) fn maybe_slowed<H: Host>(
         return api;
     }
     let cluster = cluster.clone();
-    internals::map_responses(api, move |body| slowed(cluster.clone(), rng.clone(), body))
+    internals::map_responses(api, move |body| slow_body(cluster.clone(), rng.clone(), body))
 }
 
-fn slowed<H: Host>(cluster: SimCluster<H>, rng: Rng, mut body: Body) -> Body {
+fn slow_body<H: Host>(cluster: SimCluster<H>, rng: Rng, mut body: Body) -> Body {
     let frames = async_stream::stream! {
         let mut pauses = 0;
         let mut data_frames = 0;
@@ -130,19 +130,19 @@ impl<H: Host> SlowReaders<H> {
     }
 
     /// Waits for a random moment in the later part of the fault phase, when there are keys, and picks a member.
-    async fn some_time_and_member(&self) -> Option<Address> {
+    async fn wait_and_pick_member(&self) -> Option<Address> {
         self.cluster.until(self.rng.between(self.calm_from / 2, self.calm_from)).await;
         self.cluster.anywhere(&self.rng)
     }
 
     async fn list_slowly(&self) {
-        if let Some(member) = self.some_time_and_member().await {
+        if let Some(member) = self.wait_and_pick_member().await {
             self.client(CLIENT).call(member, all_keys(self.rng.chance(500_000))).await;
         }
     }
 
     async fn evict(&self) {
-        if let Some(member) = self.some_time_and_member().await
+        if let Some(member) = self.wait_and_pick_member().await
             && let Some(handle) = self.cluster.handle(member)
         {
             self.cluster.probe.count("cached values evicted");

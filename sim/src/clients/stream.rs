@@ -244,7 +244,7 @@ impl<'a, H: Host> Stream<'a, H> {
         progress_interval: Micros,
         progress_at: &mut Micros,
     ) -> Option<Micros> {
-        while let Some(request) = self.due(now) {
+        while let Some(request) = self.take_due_request(now) {
             let _ = requests.send(pb::WatchRequest { request_union: Some(request) });
         }
         if progress_interval == 0 {
@@ -270,7 +270,7 @@ impl<'a, H: Host> Stream<'a, H> {
     }
 
     /// Returns the next cancel or create request that is due at `now`, if any, and records it as sent.
-    fn due(&mut self, now: Micros) -> Option<RequestUnion> {
+    fn take_due_request(&mut self, now: Micros) -> Option<RequestUnion> {
         if let Some(watch_id) = self.stray.take() {
             return Some(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id }));
         }
@@ -305,7 +305,7 @@ impl<'a, H: Host> Stream<'a, H> {
         }
         let position =
             self.wanted.iter().position(|watch| matches!(watch.phase, Phase::Due(at) if at <= now))?;
-        let log = self.note(position);
+        let log = self.record_watch(position);
         self.wanted[position].phase = Phase::Requested(log);
         Some(RequestUnion::CreateRequest(self.wanted[position].create.clone()))
     }
@@ -322,7 +322,7 @@ impl<'a, H: Host> Stream<'a, H> {
     }
 
     /// Adds the watch at `position` of `self.wanted` to the history, and returns its index there.
-    fn note(&mut self, position: usize) -> u64 {
+    fn record_watch(&mut self, position: usize) -> u64 {
         let cluster = self.cluster;
         let watch = &self.wanted[position];
         let start = if self.number.is_none() { self.opened } else { cluster.time() };
@@ -353,7 +353,7 @@ impl<'a, H: Host> Stream<'a, H> {
         self.progress_requests += 1;
         self.backlog = UNANSWERED_MAX.min(self.backlog + 1);
         let at = self.cluster.time();
-        let live: Vec<u64> = self.wanted.iter().filter_map(Wanted::log).collect();
+        let live: Vec<u64> = self.wanted.iter().filter_map(Wanted::history_index).collect();
         self.cluster.record(|history| {
             for log in live {
                 if let Some(log) = history.watches.get_mut(log as usize) {
@@ -369,7 +369,7 @@ impl<'a, H: Host> Stream<'a, H> {
         cluster.probe.watch(&response);
         judge::judged!("watch/stray");
         let recipients: Vec<u64> = if response.created {
-            self.created(&response)
+            self.on_created(&response)
         } else if response.watch_id == -1 && !response.canceled {
             // A progress request is answered for the whole stream.
             self.backlog = self.backlog.saturating_sub(1);
@@ -380,7 +380,11 @@ impl<'a, H: Host> Stream<'a, H> {
                     self.member, self.client.number
                 )),
             }
-            self.wanted.iter().filter(|watch| watch.watch_id().is_some()).filter_map(Wanted::log).collect()
+            self.wanted
+                .iter()
+                .filter(|watch| watch.watch_id().is_some())
+                .filter_map(Wanted::history_index)
+                .collect()
         } else if let Some(&log) = self.ids.get(&response.watch_id) {
             vec![log]
         } else {
@@ -397,10 +401,10 @@ impl<'a, H: Host> Stream<'a, H> {
             .probe
             .event(|| Event::Watch { client, text: format!("#{recipients:?} receives {response:?}") });
         if response.canceled && !response.created {
-            self.canceled(&response);
+            self.on_canceled(&response);
         }
         for watch in self.wanted.iter_mut() {
-            if watch.log().is_some_and(|log| recipients.contains(&log)) {
+            if watch.history_index().is_some_and(|log| recipients.contains(&log)) {
                 let from_now = watch.create.start_revision == 0;
                 let next = next_revision(&response, from_now).unwrap_or(0);
                 watch.create.start_revision = watch.create.start_revision.max(next);
@@ -417,7 +421,7 @@ impl<'a, H: Host> Stream<'a, H> {
 
     /// Handles a `created` response, which confirms or rejects the outstanding create request. Returns the history
     /// index of that watch, or nothing if none was outstanding.
-    fn created(&mut self, response: &pb::WatchResponse) -> Vec<u64> {
+    fn on_created(&mut self, response: &pb::WatchResponse) -> Vec<u64> {
         let now = self.cluster.host.now();
         let Some(watch) = self.wanted.iter_mut().find(|watch| matches!(watch.phase, Phase::Requested(_)))
         else {
@@ -444,7 +448,7 @@ impl<'a, H: Host> Stream<'a, H> {
 
     /// Handles a `canceled` response. The watch is finished, unless it was compacted and is set to restart at the
     /// compacted revision.
-    fn canceled(&mut self, response: &pb::WatchResponse) {
+    fn on_canceled(&mut self, response: &pb::WatchResponse) {
         let now = self.cluster.host.now();
         let Some(watch) = self.wanted.iter_mut().find(|watch| watch.watch_id() == Some(response.watch_id))
         else {
@@ -498,15 +502,15 @@ fn next_revision(response: &pb::WatchResponse, from_now: bool) -> Option<i64> {
     }
     match response.events.last() {
         // After a fragment, further events of the same revision may still be missing.
-        Some(event) if response.fragment => event.kv.as_ref().map(|kv| decoded(kv).mod_revision),
-        Some(event) => event.kv.as_ref().map(|kv| decoded(kv).mod_revision + 1),
+        Some(event) if response.fragment => event.kv.as_ref().map(|kv| decode_kv(kv).mod_revision),
+        Some(event) => event.kv.as_ref().map(|kv| decode_kv(kv).mod_revision + 1),
         None => Some(header.revision + 1),
     }
 }
 
 /// Decodes a key-value from a watch event. Invalid bytes give the default value, and are left for the oracles to
 /// report.
-fn decoded(raw: &kontiki::wire::RawKeyValue) -> Kv {
+fn decode_kv(raw: &kontiki::wire::RawKeyValue) -> Kv {
     Kv::from_raw(raw).unwrap_or_default()
 }
 
@@ -533,7 +537,7 @@ mod tests {
     fn response_for_an_unrequested_watch_fails_the_run() {
         let created = pb::WatchResponse { created: true, ..about(7) };
         let right = failures(|stream| {
-            assert!(stream.due(0).is_some());
+            assert!(stream.take_due_request(0).is_some());
             stream.receive(created.clone());
             stream.receive(about(7));
             stream.note_progress_request();
@@ -541,7 +545,7 @@ mod tests {
         });
         assert!(right.is_empty(), "{right:?}");
         let unknown = failures(|stream| {
-            assert!(stream.due(0).is_some());
+            assert!(stream.take_due_request(0).is_some());
             stream.receive(created.clone());
             stream.receive(about(8));
         });

@@ -142,7 +142,7 @@ impl<H: Host> Clients<'_, H> {
             }
             let mut request = self.draw(&rng, format!("{number}.{step}"), last.as_ref());
             if self.cluster.has(ScenarioOption::EveryOption) && rng.chance(500_000) {
-                self.vary(&rng, &mut request, format!("{number}.{step}"));
+                self.randomize_options(&rng, &mut request, format!("{number}.{step}"));
             }
             if self.cluster.has(ScenarioOption::Revisits) && rng.chance(50_000) {
                 self.revisit(number, &rng).await;
@@ -198,14 +198,14 @@ impl<H: Host> Clients<'_, H> {
         if matches!(request.method, Method::Put | Method::Post) {
             request.value = if request.dir { String::new() } else { value };
             if rng.chance(250_000) {
-                request.expiration = Some(self.wall(0).after_seconds(rng.below(5)));
+                request.expiration = Some(self.wall_clock(0).after_seconds(rng.below(5)));
             }
         }
         request
     }
 
     /// Sets random options on a v2 request, including ones that its method must ignore.
-    fn vary(&self, rng: &Rng, request: &mut Request, value: String) {
+    fn randomize_options(&self, rng: &Rng, request: &mut Request, value: String) {
         if rng.chance(200_000) {
             *request = Request::new(Method::Get, TOP);
             request.wait = true;
@@ -231,8 +231,8 @@ impl<H: Host> Clients<'_, H> {
                 3 => request.prev_value = "0.1".into(),
                 4 => request.prev_index = rng.log_between(1, 100),
                 5 => request.since = rng.below(2) * rng.log_between(1, 100),
-                6 => request.expiration = Some(self.wall(0).after_seconds(rng.below(5))),
-                7 => request.time = self.wall(3_600_000),
+                6 => request.expiration = Some(self.wall_clock(0).after_seconds(rng.below(5))),
+                7 => request.time = self.wall_clock(3_600_000),
                 _ if !request.wait && rng.chance(200_000) => request.method = Method::Sync,
                 _ => {}
             }
@@ -291,7 +291,7 @@ impl<H: Host> Clients<'_, H> {
                 let key = [&b"kontiki_v2/event"[..], &index.to_be_bytes()].concat();
                 let Ok(Some(row)) = tables.get(Table::Meta, &key) else { continue };
                 let event = serde_json::from_slice(&row).expect("an event's row is JSON");
-                let event = V2Response::new(cluster.time(), self.wall(self.ahead_ms), Ok(event));
+                let event = V2Response::new(cluster.time(), self.wall_clock(self.ahead_ms), Ok(event));
                 lock(&self.ops).push(V2Op::stored(since, event));
                 since = index + 1;
             }
@@ -394,7 +394,7 @@ impl<H: Host> Clients<'_, H> {
         cluster.probe.fold(format!("{result:?}").as_bytes());
         cluster.probe.event(|| probe::Event::Watch { client, text: format!("v2 at {member}: {result:?}") });
 
-        let mut response = V2Response::new(cluster.time(), self.wall(self.ahead_ms), result.clone());
+        let mut response = V2Response::new(cluster.time(), self.wall_clock(self.ahead_ms), result.clone());
         response.wall_min = wall_min;
         response.start_index = start_index;
         response.further = further;
@@ -403,7 +403,7 @@ impl<H: Host> Clients<'_, H> {
     }
 
     /// Returns the true wall-clock time of the simulation, plus `ahead_ms` milliseconds.
-    fn wall(&self, ahead_ms: i64) -> Timestamp {
+    fn wall_clock(&self, ahead_ms: i64) -> Timestamp {
         Timestamp((BEGAN_UNIX_MS + ahead_ms) * 1_000_000 + self.cluster.host.now() as i64 * 1_000)
     }
 

@@ -32,7 +32,7 @@ use crate::{
 pub(super) struct Visit<H: Host> {
     member: Address,
     process: Process,
-    arrived: Micros,
+    arrived_at: Micros,
     /// The member's clock.
     clock: SimClock<H>,
     /// The reading of `clock` when the request arrived.
@@ -85,7 +85,15 @@ impl<H: Host> Visit<H> {
         }
         let clock = cluster.clock(member)?;
         let clock_at_arrival = clock.now();
-        Some(Self { member, process, arrived: cluster.host.now(), clock, clock_at_arrival, leader, served })
+        Some(Self {
+            member,
+            process,
+            arrived_at: cluster.host.now(),
+            clock,
+            clock_at_arrival,
+            leader,
+            served,
+        })
     }
 
     /// Returns how long the request has been at the member, by the member's own clock.
@@ -103,7 +111,7 @@ impl<H: Host> Visit<H> {
 
         let mut served = self.served.clone();
         served.after = state(&handle, call);
-        served.may_be_relayed = cluster.net.has_relayed(self.member, self.arrived);
+        served.may_be_relayed = cluster.net.has_relayed(self.member, self.arrived_at);
         // A member that stops closes the channel.
         served.leader_changed = self.leader.has_changed().unwrap_or(true);
         let was_behind = served.committed > served.before.header.revision.0;

@@ -81,7 +81,7 @@ impl Wanted {
     }
 
     /// Returns the watch's index in `History::watches`, or `None` if it is not on the current stream.
-    pub(super) const fn log(&self) -> Option<u64> {
+    pub(super) const fn history_index(&self) -> Option<u64> {
         match self.phase {
             Phase::Requested(log) | Phase::Live(log, ..) | Phase::Canceling(log, _) => Some(log),
             Phase::Due(_) | Phase::Done => None,

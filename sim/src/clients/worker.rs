@@ -53,9 +53,9 @@ pub struct Worker<H: Host> {
     /// The member to which this client currently sends its calls.
     pub(crate) member: Address,
     /// The highest revision that this client has seen in a response.
-    seen: i64,
+    newest_revision: i64,
     /// The number of puts that this client has built. It makes each written value unique.
-    written: u64,
+    put_count: u64,
     pub(super) shared: Arc<Shared>,
     pub(super) manners: Manners,
     /// The end of the fault phase, when this client stops executing steps.
@@ -79,7 +79,7 @@ pub struct Shared {
 struct LeaseSlot {
     current_id: i64,
     /// The number of ids that have been assigned to the slot so far.
-    assigned: i64,
+    assigned_id_count: i64,
 }
 
 impl Shared {
@@ -98,8 +98,8 @@ impl Shared {
     fn next_lease(&self, slot: u8, id: Option<i64>) -> i64 {
         let mut leases = self.leases();
         let lease = leases.entry(slot).or_default();
-        lease.assigned += 1;
-        lease.current_id = id.unwrap_or(first_lease_id(slot) + lease.assigned);
+        lease.assigned_id_count += 1;
+        lease.current_id = id.unwrap_or(first_lease_id(slot) + lease.assigned_id_count);
         lease.current_id
     }
 }
@@ -116,8 +116,18 @@ impl<H: Host> Worker<H> {
         let member = cluster.anywhere(&rng).expect("a cluster has members when its clients begin");
         let manners =
             if cluster.has(ScenarioOption::Rude) { Manners::of(plan.seed) } else { Manners::default() };
-        let seen = cluster.first_revision();
-        Self { cluster, client, rng, member, seen, written: 0, shared, manners, until: plan.calm_from }
+        let newest_revision = cluster.first_revision();
+        Self {
+            cluster,
+            client,
+            rng,
+            member,
+            newest_revision,
+            put_count: 0,
+            shared,
+            manners,
+            until: plan.calm_from,
+        }
     }
 
     /// Executes `steps` in order, until they are done or the fault phase ends.
@@ -166,7 +176,7 @@ impl<H: Host> Worker<H> {
                 let txn = self.txn(&step);
                 self.perform(txn.into()).await;
             }
-            Action::Nest { key, depth } => self.perform(nested(key, depth).into()).await,
+            Action::Nest { key, depth } => self.perform(nested_txn(key, depth).into()).await,
             Action::Revoke { lease } => {
                 let id = self.shared.lease(lease);
                 self.perform(pb::LeaseRevokeRequest { id }.into()).await;
@@ -221,7 +231,7 @@ impl<H: Host> Worker<H> {
             async move { client.call_once(member, call).await }
         })
         .await;
-        self.remember(&call);
+        self.save_for_replay(&call);
         if let Call::LeaseRevoke(request) = &call {
             self.grant_again(request.id, None);
         }
@@ -230,7 +240,7 @@ impl<H: Host> Worker<H> {
         match &outcome {
             Outcome::Ok(reply) => {
                 let revision = reply.header().map_or(0, |header| header.revision);
-                self.seen = self.seen.max(revision);
+                self.newest_revision = self.newest_revision.max(revision);
                 if let Reply::LeaseGrant(pb::LeaseGrantResponse { id, ttl, .. })
                 | Reply::LeaseKeepAlive(pb::LeaseKeepAliveResponse { id, ttl, .. }) = reply
                 {
@@ -277,8 +287,8 @@ impl<H: Host> Worker<H> {
     fn rev(&self, rev: Rev) -> i64 {
         match rev {
             Rev::Now => 0,
-            Rev::Back(by) => (self.seen - by).max(1),
-            Rev::Ahead(by) => self.seen + by,
+            Rev::Back(by) => (self.newest_revision - by).max(1),
+            Rev::Ahead(by) => self.newest_revision + by,
             Rev::Exactly(rev) => rev,
         }
     }
@@ -305,8 +315,8 @@ impl<H: Host> Worker<H> {
     }
 
     fn put(&mut self, step: &PutStep) -> pb::PutRequest {
-        self.written += 1;
-        let mut value = format!("{}.{}", self.client.number, self.written).into_bytes();
+        self.put_count += 1;
+        let mut value = format!("{}.{}", self.client.number, self.put_count).into_bytes();
         value.resize(value.len().max(step.size as usize), b'.');
         if self.rng.chance(self.manners.same_value) {
             value = b"same".to_vec();
@@ -436,7 +446,7 @@ impl<H: Host> Worker<H> {
                 | AuthStep::RoleGet { .. }
                 | AuthStep::RoleList
         );
-        let restoring_calls = self.race(step).await;
+        let restoring_calls = self.race_auth_change(step).await;
         let call = self.auth(step);
         if self.call(call).await.is_unknown() && !is_read {
             self.call(pb::AuthStatusRequest {}).await;
@@ -490,7 +500,7 @@ impl<H: Host> Worker<H> {
 }
 
 /// Builds a put of the key `number`, wrapped in `depth` nested transactions.
-fn nested(number: u8, depth: u8) -> pb::TxnRequest {
+fn nested_txn(number: u8, depth: u8) -> pb::TxnRequest {
     let put = pb::PutRequest { key: key(number), ..Default::default() };
     let mut txn = txn_of(OpRequest::RequestPut(put));
     for _ in 1..depth {

@@ -165,7 +165,7 @@ impl SimBackend {
         Self { on_writes: Some(on_writes), ..self }
     }
 
-    pub(super) fn pausing(self, before_publication: Option<BeforePublication>) -> Self {
+    pub(super) fn with_before_publication(self, before_publication: Option<BeforePublication>) -> Self {
         Self { before_publication, ..self }
     }
 
@@ -194,8 +194,8 @@ impl SimBackend {
         if let Some(disk) = &self.disk
             && let Some(parent) = home.parent()
         {
-            disk.create_dir_all(home).map_err(table_files::failed)?;
-            disk.sync_dir(parent).map_err(table_files::failed)?;
+            disk.create_dir_all(home).map_err(table_files::io_fault)?;
+            disk.sync_dir(parent).map_err(table_files::io_fault)?;
         }
         Ok(self.clone())
     }
@@ -211,11 +211,11 @@ impl SimBackend {
         Ok(Self { tables: table_files::load(disk, dir)?, ..self.clone() })
     }
 
-    pub(super) fn limited(self, limits: Option<u64>) -> Self {
+    pub(super) fn with_limits(self, limits: Option<u64>) -> Self {
         Self { limits, ..self }
     }
 
-    pub(super) fn checked(self, integrity: IntegrityOptions, flawed: Flawed) -> Self {
+    pub(super) fn with_integrity_options(self, integrity: IntegrityOptions, flawed: Flawed) -> Self {
         Self { flawed, integrity, ..self }
     }
 
@@ -385,7 +385,7 @@ impl Backend for SimBackend {
     fn replace_with_files(&self, dir: &Path) -> Result<Self, Fault> {
         let disk = self.disk.as_ref().expect("only a backend with files receives some");
         let replaced = self.replace(&mut table_files::read(disk, dir)?)?;
-        table_files::keep_installed(disk, dir).map_err(table_files::failed)?;
+        table_files::keep_installed(disk, dir).map_err(table_files::io_fault)?;
         Ok(replaced)
     }
 

@@ -34,9 +34,9 @@ pub struct SimClock<H> {
 
 #[derive(Debug)]
 struct State {
-    /// The reading of the member's monotonic clock at the virtual time `since`, in microseconds.
+    /// The reading of the member's monotonic clock at the virtual time `base_at`, in microseconds.
     base: Micros,
-    since: Micros,
+    base_at: Micros,
     /// The microseconds by which the member's clock advances per second of virtual time.
     rate: u64,
     wall_offset_ms: i64,
@@ -46,7 +46,7 @@ struct State {
 
 impl State {
     fn at(&self, virtual_time: Micros) -> Micros {
-        let passed = virtual_time.saturating_sub(self.since);
+        let passed = virtual_time.saturating_sub(self.base_at);
         // Fast path: most clocks do not drift, and the time is read very often.
         if self.rate == TRUE_RATE {
             return self.base + passed;
@@ -58,7 +58,7 @@ impl State {
 impl<H: Host> SimClock<H> {
     /// Creates a clock that currently reads `base`, and advances by `rate` microseconds per second of virtual time.
     pub fn new(host: H, base: Micros, rate: u64) -> Self {
-        let state = State { base, since: host.now(), rate, wall_offset_ms: 0, wall_offsets_ms: (0, 0) };
+        let state = State { base, base_at: host.now(), rate, wall_offset_ms: 0, wall_offsets_ms: (0, 0) };
         Self { host, state: Arc::new(Mutex::new(state)) }
     }
 
@@ -72,7 +72,7 @@ impl<H: Host> SimClock<H> {
         let now = self.host.now();
         let mut state = self.lock();
         state.base = state.at(now);
-        state.since = now;
+        state.base_at = now;
         state.rate = rate.max(1);
     }
 

@@ -47,20 +47,24 @@ impl Contents {
     /// Checks that the backend `found` has exactly these contents. The error names the first part that differs.
     pub fn are_in(&self, found: &MemBackend) -> Result<(), Fault> {
         let found = Self::of(found)?;
-        same("position", &found.position, &self.position)?;
-        same("members", &found.roster, &self.roster)?;
-        same("revision and HashKV", &found.keys, &self.keys)?;
-        same("quotas, leases, users, alarms and compaction", &found.rest, &self.rest)?;
-        same("v2 keys", &found.v2, &self.v2)
+        ensure_equal("position", &found.position, &self.position)?;
+        ensure_equal("members", &found.roster, &self.roster)?;
+        ensure_equal("revision and HashKV", &found.keys, &self.keys)?;
+        ensure_equal("quotas, leases, users, alarms and compaction", &found.rest, &self.rest)?;
+        ensure_equal("v2 keys", &found.v2, &self.v2)
     }
 }
 
 /// Returns an error that names `what` and shows both values, unless `found` equals `expected`.
-pub(crate) fn same<T: PartialEq + std::fmt::Debug>(what: &str, found: &T, expected: &T) -> Result<(), Fault> {
-    demand(found == expected, || format!("{what}: found {found:?}, expected {expected:?}"))
+pub(crate) fn ensure_equal<T: PartialEq + std::fmt::Debug>(
+    what: &str,
+    found: &T,
+    expected: &T,
+) -> Result<(), Fault> {
+    ensure(found == expected, || format!("{what}: found {found:?}, expected {expected:?}"))
 }
 
 /// Returns an error with the message that `wrong` builds, unless `holds` is true.
-pub(crate) fn demand(holds: bool, wrong: impl FnOnce() -> String) -> Result<(), Fault> {
+pub(crate) fn ensure(holds: bool, wrong: impl FnOnce() -> String) -> Result<(), Fault> {
     if holds { Ok(()) } else { Err(Fault::Refused(wrong())) }
 }

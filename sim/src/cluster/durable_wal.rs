@@ -68,12 +68,12 @@ impl DurableWal {
     }
 
     /// Returns why the cursor is stuck at a record with a valid checksum, if it is. Only bit rot can excuse that.
-    pub fn undecodable(&self) -> Option<&str> {
+    pub fn decode_error(&self) -> Option<&str> {
         self.undecodable.as_deref()
     }
 
     /// Returns the newest consecutive segments whose directory entries would survive any crash, oldest first.
-    fn segments(&self, disk: &MemDisk) -> Vec<Segment> {
+    fn durable_segments(&self, disk: &MemDisk) -> Vec<Segment> {
         let mut segments: Vec<Segment> = disk
             .durable_names(&self.dir)
             .into_iter()
@@ -86,7 +86,7 @@ impl DurableWal {
     /// Returns the first log index covered by the segments that would survive any crash. Returns `None` if no segment
     /// has been read yet, or if the one being read is gone.
     pub fn first_index(&self, disk: &MemDisk) -> Option<u64> {
-        let segments = self.segments(disk);
+        let segments = self.durable_segments(disk);
         let has_tail = segments.last()?.seq >= self.tail?.seq;
         if !has_tail {
             return None;
@@ -102,7 +102,7 @@ impl DurableWal {
             return Vec::new();
         }
         let mut records = Vec::new();
-        while let Some((len, frame)) = self.frame(disk, file) {
+        while let Some((len, frame)) = self.read_frame(disk, file) {
             match decode(frame.kind, frame.data) {
                 Ok(record) => records.extend(record),
                 Err(error) => {
@@ -120,7 +120,7 @@ impl DurableWal {
     /// durable records.
     pub fn dir_synced(&mut self, disk: &MemDisk) -> Vec<Record> {
         let mut records = Vec::new();
-        for segment in self.segments(disk) {
+        for segment in self.durable_segments(disk) {
             if self.tail.is_none_or(|tail| tail.seq < segment.seq) {
                 self.tail = Some(segment);
                 self.offset = 0;
@@ -133,7 +133,7 @@ impl DurableWal {
 
     /// Reads the next durable record of `file`, and returns its length on disk in bytes and the record. Returns `None`
     /// if no complete record with a valid checksum follows.
-    fn frame(&self, disk: &MemDisk, file: u64) -> Option<(usize, Frame)> {
+    fn read_frame(&self, disk: &MemDisk, file: u64) -> Option<(usize, Frame)> {
         let header = self.read_exact(disk, file, 8)?;
         // The highest byte says how much padding follows.
         let len = (u64::from_le_bytes(*header.first_chunk()?) << 8 >> 8) as usize;

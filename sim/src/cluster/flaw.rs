@@ -59,7 +59,7 @@ impl Flawed {
     pub fn view(&self, tables: &MemBackend) -> Result<<MemBackend as Backend>::View, Fault> {
         let Some(Flaw::WrongRow(number)) = self.get() else { return tables.snapshot() };
         let copy = tables.crash(usize::MAX);
-        copy.write(falsify(&copy, number)?)?;
+        copy.write(corrupting_batch(&copy, number)?)?;
         copy.snapshot()
     }
 
@@ -74,7 +74,7 @@ impl Flawed {
 }
 
 /// Builds a batch that adds, changes or deletes one row of `tables`. `number` seeds the choice.
-fn falsify(tables: &MemBackend, number: u64) -> Result<Batch, Fault> {
+fn corrupting_batch(tables: &MemBackend, number: u64) -> Result<Batch, Fault> {
     let rng = Rng::of(number, "wrong row");
     let mut batch = Batch::default();
     // Half of all numbers select the revision table.

@@ -63,7 +63,7 @@ impl Moments {
     }
 
     /// Reports that `member` has sent a message or response, and wakes the faults that wait for that.
-    pub(crate) fn output(&self, member: Address, output: Output) {
+    pub(crate) fn report_output(&self, member: Address, output: Output) {
         self.notify(&Awaited::Output(member, output), member);
     }
 

@@ -42,7 +42,7 @@ struct State {
     now: Box<dyn Fn() -> Micros + Send>,
     probe: Probe,
     /// The first violated invariant, or the reason why checking was turned off. Nothing is checked once this is set.
-    broken: Option<String>,
+    first_failure: Option<String>,
 }
 
 /// The disk, backend and clock of a running member, which the observer inspects to check invariants.
@@ -121,7 +121,7 @@ impl Machine {
         Err(Broken { rule: "disk/restart", text })
     }
 
-    fn changed(
+    fn on_disk_event(
         &mut self,
         invariants: &mut Invariants,
         now: history::Micros,
@@ -131,7 +131,7 @@ impl Machine {
         if matches!(event, DiskEvent::Renamed(_)) {
             judge::judged!("disk/rename");
         }
-        let was_stuck = self.wal.undecodable().is_some();
+        let was_stuck = self.wal.decode_error().is_some();
         let records = match event {
             DiskEvent::Synced(file) => self.wal.file_synced(&self.disk, file),
             DiskEvent::DirSynced(dir) if dir == self.paths.wal => self.wal.dir_synced(&self.disk),
@@ -145,7 +145,7 @@ impl Machine {
             }
         };
         // The member has just written this record, so no bit rot has reached it.
-        if !was_stuck && let Some(why) = self.wal.undecodable() {
+        if !was_stuck && let Some(why) = self.wal.decode_error() {
             return Err(Broken { rule: "oracle/blind", text: format!("{node:x} has synced {why}") });
         }
         if records.is_empty() {
@@ -167,7 +167,7 @@ impl State {
         let Err(Broken { rule, text }) = verdict else { return };
         let failure = format!("{rule} at {at}: {text}");
         self.probe.event(|| Event::Fault { member: 0, text: format!("FAILURE: {failure}") });
-        self.broken.get_or_insert(failure);
+        self.first_failure.get_or_insert(failure);
     }
 }
 
@@ -176,25 +176,31 @@ impl Observer {
     pub fn new(now: impl Fn() -> Micros + Send + 'static, probe: Probe, drift_ppm: u64) -> Self {
         let invariants = Invariants::new(drift_ppm);
         let machines = BTreeMap::new();
-        Self(Arc::new(Mutex::new(State { invariants, machines, now: Box::new(now), probe, broken: None })))
+        Self(Arc::new(Mutex::new(State {
+            invariants,
+            machines,
+            now: Box::new(now),
+            probe,
+            first_failure: None,
+        })))
     }
 
     /// Returns the first invariant violation, if there has been one.
     pub fn broken(&self) -> Option<String> {
-        lock(&self.0).broken.clone()
+        lock(&self.0).first_failure.clone()
     }
 
     /// Turns off all invariant checks for the rest of the run. From then on, [`Self::broken`] reports `oracle/blind`.
     pub fn disable_checks(&self) {
         Exemption::UnobservedWorld.count();
-        lock(&self.0).broken = Some("oracle/blind: promises are not judged in this world".into());
+        lock(&self.0).first_failure = Some("oracle/blind: promises are not judged in this world".into());
     }
 
     /// Runs the invariant check `event` for the member `node`, and records its violation. It is skipped while the
     /// member is starting, because a start is checked as a whole when it completes.
     fn judge(&self, node: u64, event: impl FnOnce(&mut Invariants, &mut Machine, history::Micros) -> Kept) {
         let state = &mut *lock(&self.0);
-        let is_judged = state.broken.is_none() && state.invariants.runs(node);
+        let is_judged = state.first_failure.is_none() && state.invariants.runs(node);
         if !is_judged {
             return;
         }
@@ -208,7 +214,7 @@ impl Observer {
     /// it.
     pub fn started(&self, node: u64, machine: Machine, started: Started<'_>) {
         let state = &mut *lock(&self.0);
-        if state.broken.is_some() {
+        if state.first_failure.is_some() {
             return;
         }
         let now = history::Micros((state.now)());
@@ -235,14 +241,14 @@ impl Observer {
     /// invariant checks have stopped.
     pub fn with_log<T>(&self, node: u64, inspect: impl FnOnce(&DurableLog) -> T) -> Option<T> {
         let state = lock(&self.0);
-        if state.broken.is_some() || !state.invariants.runs(node) {
+        if state.first_failure.is_some() || !state.invariants.runs(node) {
             return None;
         }
         Some(inspect(state.invariants.log(node)))
     }
 
     pub fn disk_changed(&self, node: u64, event: DiskEvent<'_>) {
-        self.judge(node, |invariants, machine, now| machine.changed(invariants, now, node, event));
+        self.judge(node, |invariants, machine, now| machine.on_disk_event(invariants, now, node, event));
     }
 
     /// Checks the Raft messages that one member is about to pass to its transport.
@@ -265,17 +271,17 @@ impl Observer {
     /// Records the Raft message or snapshot in `event`, which is being put into the inbox of the member `to`.
     pub fn received_event(&self, to: NodeId, event: &PeerEvent) {
         match event {
-            PeerEvent::Message(message) => self.received(to, message),
+            PeerEvent::Message(message) => self.record_received(to, message),
             PeerEvent::SnapshotReceived { from, term, snapshot, .. } => {
                 let body = Body::Snapshot(snapshot.clone());
-                self.received(to, &Message { from: *from, to, term: *term, body });
+                self.record_received(to, &Message { from: *from, to, term: *term, body });
             }
             PeerEvent::Unreachable(_) | PeerEvent::SnapshotSent { .. } | PeerEvent::TurnedAwayBy(_) => {}
         }
     }
 
     /// Records that `message` has reached the member `to`.
-    fn received(&self, to: NodeId, message: &Message) {
+    fn record_received(&self, to: NodeId, message: &Message) {
         self.judge(to.0, |invariants, machine, _| {
             invariants.received(to.0, message, (machine.clock)());
             Ok(())

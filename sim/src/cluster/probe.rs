@@ -262,7 +262,7 @@ impl Probe {
     }
 
     /// Counts and traces a pause that was injected into a member's task.
-    pub(crate) fn held(&self, Hold { task, location, span }: &Hold) {
+    pub(crate) fn record_pause(&self, Hold { task, location, span }: &Hold) {
         self.count("task held");
         self.event(|| {
             let point = match location {

@@ -128,7 +128,7 @@ impl<H: Host> Runtime for SimRuntime<H> {
         let place = Place { address: self.address, ports: self.ports.clone(), process: self.process };
         let peers = self.net.open(place, local, inbox, disk, clock);
         if self.backend.has_files() {
-            peers.use_table_files(table_files::home(&local.snap_dir));
+            peers.use_table_files(table_files::backend_dir(&local.snap_dir));
         }
         Ok(peers)
     }
@@ -198,7 +198,7 @@ impl<H: Host> Runtime for SimRuntime<H> {
                 holds::run(&host, &mut spared_until, |spared| {
                     // Discard what other code has charged, so that only this thread's own work counts.
                     effort::take();
-                    thread.spare(spared);
+                    thread.set_exempt_from_pauses(spared);
                     let pause = thread.go_on();
                     let spent = effort::take();
                     match pause {

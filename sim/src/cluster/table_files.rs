@@ -18,11 +18,11 @@ use kontiki::{
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// Returns the backend directory of the member whose snapshot directory is `snap_dir`.
-pub(super) fn home(snap_dir: &Path) -> PathBuf {
+pub(super) fn backend_dir(snap_dir: &Path) -> PathBuf {
     Paths::new(snap_dir.ancestors().nth(2).expect("snapshots are in a data directory"), None).backend
 }
 
-pub(super) fn failed(error: io::Error) -> Fault {
+pub(super) fn io_fault(error: io::Error) -> Fault {
     Fault::io("use the backend's files", error)
 }
 
@@ -31,7 +31,7 @@ fn write_file(disk: &MemDisk, path: &Path, bytes: &[u8]) -> io::Result<()> {
 }
 
 /// Simulates a hard link by copying the file `from` to `to`.
-pub(super) fn link(disk: &MemDisk, from: &Path, to: &Path) -> io::Result<()> {
+pub(super) fn simulate_hard_link(disk: &MemDisk, from: &Path, to: &Path) -> io::Result<()> {
     write_file(disk, to, &disk.contents(from)?)
 }
 
@@ -65,13 +65,13 @@ pub(super) fn write(disk: &MemDisk, dir: &Path, tables: &impl Tables) -> Result<
             Ok(Scan::Continue)
         })?;
     }
-    disk.create_dir_all(dir).map_err(failed)?;
+    disk.create_dir_all(dir).map_err(io_fault)?;
     for (number, rows) in files.iter().enumerate() {
         let mut bytes = BytesMut::new();
         state::encode_rows(rows, &mut bytes);
-        write_file(disk, &dir.join(format!("{number}.sst")), &bytes).map_err(failed)?;
+        write_file(disk, &dir.join(format!("{number}.sst")), &bytes).map_err(io_fault)?;
     }
-    write_file(disk, &dir.join("CURRENT"), &[files.len() as u8]).map_err(failed)
+    write_file(disk, &dir.join("CURRENT"), &[files.len() as u8]).map_err(io_fault)
 }
 
 /// Reads the table files in `dir`, and returns one batch of rows per file.
@@ -79,7 +79,7 @@ pub(super) fn read(
     disk: &MemDisk,
     dir: &Path,
 ) -> Result<impl Iterator<Item = Result<Batch, Fault>> + use<>, Fault> {
-    let files = table_files(disk, dir).map_err(failed)?;
+    let files = table_files(disk, dir).map_err(io_fault)?;
     Ok(files.into_iter().map(Bytes::from).map(state::decode_rows))
 }
 

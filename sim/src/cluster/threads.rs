@@ -85,7 +85,7 @@ impl<T: Send + 'static> Thread<T> {
     }
 
     /// Sets whether the thread is exempt from the pauses that `drivers::holds` injects.
-    pub(super) fn spare(&mut self, spared: bool) {
+    pub(super) fn set_exempt_from_pauses(&mut self, spared: bool) {
         self.fiber.spare(spared);
     }
 
@@ -139,7 +139,7 @@ impl Stops {
 
     /// Returns the longest possible preemption of a thread, in microseconds, if ordinary preemptions last up to
     /// `span_max`.
-    pub(crate) fn longest(span_max: Micros) -> Micros {
+    pub(crate) fn longest_preemption(span_max: Micros) -> Micros {
         span_max.max(LONG.1)
     }
 

@@ -84,9 +84,9 @@ pub(crate) struct Truth {
     rest: BTreeMap<u64, MetaState>,
     /// Pairs of an applied index and the time at which the first member reached it, in ascending order. Indices inside
     /// a batch are not listed.
-    reached: Vec<(u64, Micros)>,
+    index_reached_at: Vec<(u64, Micros)>,
     /// For each revision that this cluster has written, the time at which the first member applied it.
-    written: BTreeMap<Revision, Micros>,
+    revision_written_at: BTreeMap<Revision, Micros>,
 }
 
 /// Returns the smallest key in the revision table that sorts after all rows of `revision`.
@@ -115,7 +115,7 @@ impl Truth {
             Ok(Scan::Continue)
         });
         scanned.expect("tables in memory can be read");
-        Self { rows, reached: vec![(applied_index(tables), now)], ..Self::default() }
+        Self { rows, index_reached_at: vec![(applied_index(tables), now)], ..Self::default() }
     }
 
     /// Returns whether this cluster and `other` have the same writes up to and including `revision`.
@@ -130,7 +130,7 @@ impl Truth {
 
     /// Returns the time at which the cluster first applied a revision above `revision`, or `None` if it never did.
     pub fn written_after(&self, revision: Revision) -> Option<Micros> {
-        self.written.range(revision.next()..).next().map(|(_, at)| *at)
+        self.revision_written_at.range(revision.next()..).next().map(|(_, at)| *at)
     }
 
     /// Returns the time at which the state other than revisions first differed from `rest` after the entry `index`, or
@@ -147,11 +147,11 @@ impl Truth {
             .entry(index)
             .or_insert_with(|| MetaState::of(tables).expect("a member's leases can be read"));
         if index > self.applied() {
-            self.reached.push((index, now));
+            self.index_reached_at.push((index, now));
             for write in &batch.writes {
                 if let Write::Put(Table::Rev, key, value) = write {
                     self.rows.entry(key.clone()).or_insert_with(|| value.clone());
-                    self.written.entry(revision_of(key)).or_insert(now);
+                    self.revision_written_at.entry(revision_of(key)).or_insert(now);
                 }
             }
         }
@@ -159,14 +159,14 @@ impl Truth {
 
     /// Returns the highest log index that any member of the cluster has applied.
     pub fn applied(&self) -> u64 {
-        self.reached.last().map_or(0, |(index, _)| *index)
+        self.index_reached_at.last().map_or(0, |(index, _)| *index)
     }
 
     /// Returns the time at which any member first applied the entry `index`. No client can have seen its effect
     /// earlier.
     pub fn applied_at(&self, index: u64) -> Option<Micros> {
-        let position = self.reached.partition_point(|(reached, _)| *reached < index);
-        self.reached.get(position).map(|(_, at)| *at)
+        let position = self.index_reached_at.partition_point(|(reached, _)| *reached < index);
+        self.index_reached_at.get(position).map(|(_, at)| *at)
     }
 
     pub fn rest(&self, index: u64) -> Option<&MetaState> {

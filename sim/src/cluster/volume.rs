@@ -38,7 +38,7 @@ struct Accounts {
     /// The flushed backend, including rows that were deleted since the last flush.
     backend: u64,
     /// The writes that the next flush adds to the backend.
-    unflushed: u64,
+    unflushed_bytes: u64,
 }
 
 impl Accounts {
@@ -64,29 +64,29 @@ impl Volume {
     }
 
     /// Returns the free bytes.
-    pub fn room(&self) -> u64 {
+    pub fn free_bytes(&self) -> u64 {
         let files = self.disk.used_bytes();
         self.accounts().left_for_files().saturating_sub(files)
     }
 
     pub fn unflushed_bytes(&self) -> u64 {
-        self.accounts().unflushed
+        self.accounts().unflushed_bytes
     }
 
     /// Lets another program take all free space except `free_bytes`.
     pub fn fill_to(&self, free_bytes: u64) {
-        let taken = self.room().saturating_sub(free_bytes);
+        let taken = self.free_bytes().saturating_sub(free_bytes);
         self.change(|accounts| accounts.foreign += taken);
     }
 
     /// Removes the files of the other program.
-    pub fn free(&self) {
+    pub fn remove_other_files(&self) {
         self.change(|accounts| accounts.foreign = 0);
     }
 
     /// Fails as a full disk does unless the backend can store `bytes` more.
     pub(super) fn check_free_bytes(&self, bytes: u64) -> Result<(), Fault> {
-        if bytes > self.room() {
+        if bytes > self.free_bytes() {
             return Err(Fault::io("write the tables", io::ErrorKind::StorageFull.into()));
         }
         Ok(())
@@ -95,19 +95,19 @@ impl Volume {
     /// Records that the backend has written `bytes`, and returns whether it now flushes by itself. It does so for a
     /// full memtable, and if there is space for a rewrite after a write that `deletes_revisions`.
     pub(super) fn note_write(&self, bytes: u64, deletes_revisions: bool) -> bool {
-        self.change(|accounts| accounts.unflushed += bytes);
+        self.change(|accounts| accounts.unflushed_bytes += bytes);
         let unflushed = self.unflushed_bytes();
         if unflushed >= MEMTABLE_BYTES {
             return true;
         }
-        deletes_revisions && self.room() >= unflushed + REWRITE_BYTES
+        deletes_revisions && self.free_bytes() >= unflushed + REWRITE_BYTES
     }
 
     /// Records that the backend has `bytes` on the disk and nothing unflushed, as after a flush or a crash.
     pub(super) fn note_stored(&self, bytes: u64) {
         self.change(|accounts| {
             accounts.backend = bytes;
-            accounts.unflushed = 0;
+            accounts.unflushed_bytes = 0;
         });
     }
 }

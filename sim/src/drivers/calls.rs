@@ -24,7 +24,7 @@ use crate::{
         holds,
         host::{Host, Process, Proof, Renewed, connection_reset, only_renewal, renewals, with_proof},
         reach::Rpc,
-        streams::{Opening, Part, Parts, pump, while_read},
+        streams::{Opening, Part, Parts, forward_responses, run_until_receiver_drops},
     },
     history::{Call, Reply},
 };
@@ -74,7 +74,9 @@ pub(super) async fn serve_watch<M: MemberApi>(
     let rpc = Rpc::of("Watch");
     let requests = rpc.sending(requests).map(Ok);
     match api.watch_over(with_proof(Box::pin(requests), proof.as_ref())).await {
-        Ok(served) => forward(served.into_inner().inspect(|result| rpc.responded(result)), responses).await,
+        Ok(served) => {
+            forward(served.into_inner().inspect(|result| rpc.record_response(result)), responses).await
+        }
         Err(status) => drop(responses.send(Err(status)).await),
     }
 }
@@ -91,28 +93,35 @@ pub(super) async fn open<M: MemberApi>(api: Api<M>, opening: Opening, envelope: 
             }
             Opening::RangeStream(request) => {
                 let rpc = Rpc::with(method, &request);
-                pump(rpc, api.range_stream(envelope.map(|()| request)).await, Part::Range, &parts).await;
+                forward_responses(
+                    rpc,
+                    api.range_stream(envelope.map(|()| request)).await,
+                    Part::Range,
+                    &parts,
+                )
+                .await;
             }
             Opening::Observe(request) => {
                 let rpc = Rpc::with(method, &request);
-                pump(rpc, api.observe(envelope.map(|()| request)).await, Part::reply, &parts).await;
+                forward_responses(rpc, api.observe(envelope.map(|()| request)).await, Part::reply, &parts)
+                    .await;
             }
             Opening::Snapshot => {
                 let rpc = Rpc::with(method, &());
                 let request = envelope.map(|()| pb::SnapshotRequest {});
-                pump(rpc, api.snapshot(request).await, Part::Snapshot, &parts).await;
+                forward_responses(rpc, api.snapshot(request).await, Part::Snapshot, &parts).await;
             }
             Opening::IdleWatch => {
                 let opened = api.watch_over(envelope.map(|()| stream::pending())).await;
-                pump(Rpc::of(method), opened, Part::Watch, &parts).await;
+                forward_responses(Rpc::of(method), opened, Part::Watch, &parts).await;
             }
             Opening::IdleKeepAlive => {
                 let opened = api.keep_alive_over(envelope.map(|()| stream::pending())).await;
-                pump(Rpc::of(method), opened, Part::reply, &parts).await;
+                forward_responses(Rpc::of(method), opened, Part::reply, &parts).await;
             }
         }
     };
-    while_read(&parts, serving).await;
+    run_until_receiver_drops(&parts, serving).await;
 }
 
 /// Forwards the items of `from` to `to`, until the stream ends or the channel's receiver is dropped.
@@ -130,7 +139,7 @@ macro_rules! dispatch {
             $(Call::$name(request) => {
                 let rpc = Rpc::with(stringify!($name), &request);
                 let result = $service::$method($api, $envelope.map(|()| request)).await;
-                rpc.responded(&result);
+                rpc.record_response(&result);
                 result.map(|response| Reply::from(response.into_inner()))
             })*
             $($other => $other_body,)*
@@ -204,5 +213,5 @@ pub(super) async fn renew<M: MemberApi>(
     let rpc = Rpc::of("LeaseKeepAlive");
     let requests = rpc.sending(renewals(leases)).map(Ok).boxed();
     let responses = api.keep_alive_over(envelope.map(|()| requests)).await?.into_inner();
-    Ok(responses.take(count).inspect(|result| rpc.responded(result)).collect().await)
+    Ok(responses.take(count).inspect(|result| rpc.record_response(result)).collect().await)
 }

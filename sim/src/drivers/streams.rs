@@ -72,7 +72,7 @@ pub type Parts = mpsc::Sender<Result<Part, Status>>;
 
 /// Forwards the responses of the `opened` stream to `parts`, converting each with `part`. As with flow control, it
 /// takes a message from the member only when the client has capacity for it.
-pub(super) async fn pump<T>(
+pub(super) async fn forward_responses<T>(
     rpc: Rpc,
     opened: Result<Response<impl Stream<Item = Result<T, Status>>>, Status>,
     part: fn(T) -> Part,
@@ -87,7 +87,7 @@ pub(super) async fn pump<T>(
             Some(message) => message.map(part),
             None => Ok(Part::End),
         };
-        rpc.responded(&next);
+        rpc.record_response(&next);
         let is_last = matches!(next, Ok(Part::End) | Err(_));
         permit.send(next);
         if is_last {
@@ -97,7 +97,7 @@ pub(super) async fn pump<T>(
 }
 
 /// Runs `serving` until it completes, or until the client drops the receiver of `parts`.
-pub(super) async fn while_read(parts: &Parts, serving: impl Future<Output = ()>) {
+pub(super) async fn run_until_receiver_drops(parts: &Parts, serving: impl Future<Output = ()>) {
     tokio::select! {
         biased;
         () = parts.closed() => {}

@@ -86,10 +86,10 @@ impl Operator {
     async fn perform(&mut self, action: &Action, replicas: u32) -> BTreeSet<Address> {
         match action {
             Action::Install { replicas, early } => self.install(*replicas, *early).await,
-            Action::Shrink { to } => self.shrink(replicas, *to).await,
+            Action::Shrink { to } => self.scale_down(replicas, *to).await,
             Action::ForceInError(pod) => self.restart_forced(replicas, *pod).await,
             Action::RestartAll => self.restart_all(replicas).await,
-            Action::Grow { to, rolls, forces } => return self.grow(replicas, *to, *rolls, *forces).await,
+            Action::Grow { to, rolls, forces } => return self.scale_up(replicas, *to, *rolls, *forces).await,
             Action::LoseVolumes(lost) => return self.lose_minority(replicas, lost.clone()).await,
             Action::LoseAllBut(survivor) => return self.lose_quorum(replicas, *survivor).await,
         }
@@ -109,7 +109,7 @@ impl Operator {
     }
 
     /// If the episode has faults, kills pods and cuts links for `FAULTS_FOR`. Then heals the network and all disks.
-    async fn faults(&self, replicas: u32) {
+    async fn inject_faults(&self, replicas: u32) {
         let pods = &self.pods;
         let rng = &self.rng;
         let until = pods.host.now() + if self.faulty { FAULTS_FOR } else { 0 };
@@ -155,17 +155,17 @@ impl Operator {
 
     /// Performs a rolling update of pods 1 to `replicas`, last pod first, so that each has a member list of `listed`
     /// members.
-    async fn roll(&self, replicas: u32, listed: u32) {
+    async fn rolling_update(&self, replicas: u32, listed: u32) {
         for pod in (1..=replicas).rev().filter(|pod| self.pods.listed(*pod) != Some(listed)) {
             self.pods.delete(pod).await;
             self.pods.create(pod, listed, self.delay(SECOND));
-            self.until_serving(pod).await;
+            self.wait_until_serving(pod).await;
         }
     }
 
     /// Waits until `pod` serves clients, for at most 30 s. The limit is needed because a pod that is not on its own
     /// member list stays unready once it has been removed from the cluster.
-    async fn until_serving(&self, pod: Address) {
+    async fn wait_until_serving(&self, pod: Address) {
         let until = self.pods.host.now() + 30 * SECOND;
         while self.pods.serving(pod).is_none() && self.pods.host.now() < until {
             self.pods.host.sleep(SECOND / 10).await;
@@ -178,12 +178,12 @@ impl Operator {
             let listed = if pod <= early { early } else { replicas };
             self.pods.create(pod, listed, self.delay(6 * SECOND));
         }
-        self.faults(replicas).await;
+        self.inject_faults(replicas).await;
     }
 
     /// Scales the StatefulSet up from `from` to `to` pods; `rolls` and `forces` are as in `Action::Grow`. Returns the
     /// pod that lost its volume meanwhile, if any.
-    async fn grow(&self, from: u32, to: u32, rolls: bool, forces: bool) -> BTreeSet<Address> {
+    async fn scale_up(&self, from: u32, to: u32, rolls: bool, forces: bool) -> BTreeSet<Address> {
         self.begin("grow", format!("{from} to {to}"));
         for pod in from + 1..=to {
             self.pods.create(pod, to, self.delay(4 * SECOND));
@@ -204,10 +204,10 @@ impl Operator {
                 self.pods.lose_volume(victim, self.delay(2 * SECOND));
             }
             if rolls {
-                self.roll(from, to).await;
+                self.rolling_update(from, to).await;
             }
         };
-        join(update, self.faults(to)).await;
+        join(update, self.inject_faults(to)).await;
         if loses { BTreeSet::from([victim]) } else { BTreeSet::new() }
     }
 
@@ -260,18 +260,18 @@ impl Operator {
         }
     }
 
-    async fn shrink(&self, from: u32, to: u32) {
+    async fn scale_down(&self, from: u32, to: u32) {
         let delete_surplus_pods = || join_all((to + 1..=from).map(|pod| self.pods.delete(pod)));
         if to > from / 2 {
             self.begin("shrink", format!("{from} to {to}"));
             let update = async {
                 delete_surplus_pods().await;
-                self.roll(to, to).await;
+                self.rolling_update(to, to).await;
             };
-            join(update, self.faults(from)).await;
+            join(update, self.inject_faults(from)).await;
         } else {
             self.begin("shrink in two steps", format!("{from} to {to}"));
-            join(self.roll(from, to), self.faults(from)).await;
+            join(self.rolling_update(from, to), self.inject_faults(from)).await;
             // The second step needs a healthy cluster.
             self.pods.host.sleep(10 * SECOND).await;
             delete_surplus_pods().await;
@@ -291,7 +291,7 @@ impl Operator {
             self.pods.delete(pod).await;
             self.pods.create(pod, listed, self.delay(4 * SECOND));
         });
-        join(join_all(restarts), self.faults(replicas)).await;
+        join(join_all(restarts), self.inject_faults(replicas)).await;
     }
 
     async fn restart_forced(&self, replicas: u32, pod: Address) {
@@ -299,7 +299,7 @@ impl Operator {
         self.pods.kill(pod, End::Kill, 0);
         self.pods.create(pod, replicas, self.delay(4 * SECOND));
         self.force_in_error([pod]).await;
-        self.faults(replicas).await;
+        self.inject_faults(replicas).await;
     }
 
     async fn lose_minority(&mut self, replicas: u32, lost: BTreeSet<Address>) -> BTreeSet<Address> {
@@ -318,7 +318,7 @@ impl Operator {
         for pod in &lost {
             self.pods.lose_volume(*pod, self.delay(3 * SECOND));
         }
-        self.faults(replicas).await;
+        self.inject_faults(replicas).await;
         lost
     }
 
@@ -326,7 +326,7 @@ impl Operator {
     /// remedy, until the operator forces a new cluster on `survivor`.
     async fn lose_quorum(&self, replicas: u32, survivor: Address) -> BTreeSet<Address> {
         self.begin("lose all volumes but one", format!("at m{survivor}"));
-        self.roll(replicas, replicas).await;
+        self.rolling_update(replicas, replicas).await;
         // Only the survivor's data will remain, so let it catch up with all acknowledged writes first.
         self.client.pause(true);
         self.pods.host.sleep(2 * SECOND).await;
@@ -338,7 +338,7 @@ impl Operator {
             self.pods.lose_volume(*pod, self.delay(2 * SECOND));
         }
         self.client.pause(false);
-        self.faults(replicas).await;
+        self.inject_faults(replicas).await;
         self.pods.host.sleep(20 * SECOND).await;
         for pod in 1..=replicas {
             let why = self.pods.waiting_for(pod).unwrap_or_default();
@@ -348,7 +348,7 @@ impl Operator {
         }
 
         self.pods.force_new_cluster(survivor).expect("the disk works between episodes");
-        self.faults(replicas).await;
+        self.inject_faults(replicas).await;
         // After a kill at the wrong moment, the pod waits for a new request.
         for _ in 0..10 {
             self.pods.host.sleep(10 * SECOND).await;

@@ -147,7 +147,7 @@ impl Client {
 
     /// Returns whether each of the pods 1 to `replicas` responds to a linearizable read. Reports a violation if a
     /// response lacks an acknowledged write.
-    async fn all_read(&self, replicas: u32) -> bool {
+    async fn do_all_serve_reads(&self, replicas: u32) -> bool {
         for pod in 1..=replicas {
             let mut missing = lock(&self.seen).acknowledged.clone();
             let all = pb::RangeRequest {
@@ -178,7 +178,9 @@ impl Client {
     pub async fn converge(&self, replicas: u32) -> Vec<NodeId> {
         judge::judged!("converges");
         let until = self.pods.host.now() + CONVERGES_WITHIN;
-        while !(self.has_converged(replicas) && self.all_read(replicas).await && self.has_converged(replicas))
+        while !(self.has_converged(replicas)
+            && self.do_all_serve_reads(replicas).await
+            && self.has_converged(replicas))
         {
             if self.pods.host.now() > until {
                 let states: Vec<String> = (1..=replicas).map(|pod| self.describe(pod)).collect();

@@ -93,7 +93,7 @@ struct Pod {
     disk: MemDisk,
     tables: MemBackend,
     /// The number of members on the pod's configured member list, or `None` if the pod does not exist.
-    listed: Option<u32>,
+    listed_member_count: Option<u32>,
     /// The earliest time at which the kubelet starts the pod, if it is not running.
     starts_at: Micros,
     process: Option<Process>,
@@ -194,7 +194,7 @@ impl Pods {
         self.log(format!("m{address} is created with a list of {listed}"));
         let starts_at = self.host.now() + delay;
         self.with(address, |pod| {
-            pod.listed = Some(listed);
+            pod.listed_member_count = Some(listed);
             pod.starts_at = starts_at;
         });
     }
@@ -204,7 +204,7 @@ impl Pods {
     pub async fn delete(&self, address: Address) {
         self.log(format!("m{address} is deleted"));
         let signal = self.with(address, |pod| {
-            pod.listed = None;
+            pod.listed_member_count = None;
             pod.signal.take()
         });
         let until = self.host.now() + TERMINATION_GRACE;
@@ -289,7 +289,7 @@ impl Pods {
     }
 
     pub fn listed(&self, address: Address) -> Option<u32> {
-        self.with(address, |pod| pod.listed)
+        self.with(address, |pod| pod.listed_member_count)
     }
 
     pub fn process(&self, address: Address) -> Option<Process> {
@@ -316,12 +316,12 @@ impl Pods {
                 self.dial_from_members(address);
                 let now = self.host.now();
                 let due = self.with(address, |pod| {
-                    if pod.process.is_none() && pod.starts_at <= now { pod.listed } else { None }
+                    if pod.process.is_none() && pod.starts_at <= now { pod.listed_member_count } else { None }
                 });
                 if let Some(listed) = due {
                     let process = self.host.start(address);
                     self.with(address, |pod| pod.process = Some(process));
-                    self.host.spawn(process, Box::pin(self.clone().container(address, process, listed)));
+                    self.host.spawn(process, Box::pin(self.clone().run_container(address, process, listed)));
                 }
             }
             self.host.sleep(self.rng.between(20_000, 200_000)).await;
@@ -385,7 +385,7 @@ impl Pods {
 
     /// Runs a pod's process from start to exit, with the same steps as `kontiki managed`. Reports a violation if it
     /// exits with a fatal error although its disk works.
-    async fn container(self, address: Address, process: Process, listed: u32) {
+    async fn run_container(self, address: Address, process: Process, listed: u32) {
         let options = self.options(address, listed);
         let connect_max = *self.rng.pick(&[1_000, 1_000, 1_000, 50_000, 3 * SECOND]);
         let manager = Manager::new(

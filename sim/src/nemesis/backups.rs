@@ -37,7 +37,7 @@ const RESTORED_AT: std::ops::Range<Address> = 200..250;
 const TRIES_MAX: usize = 40;
 const RETRY_INTERVAL: Micros = 250_000;
 
-fn everything() -> pb::RangeRequest {
+fn range_of_all_keys() -> pb::RangeRequest {
     pb::RangeRequest { key: vec![0].into(), range_end: vec![0].into(), ..Default::default() }
 }
 
@@ -72,16 +72,16 @@ impl<H: Host> Nemesis<H> {
         let cluster = &self.cluster;
         let Some(process) = cluster.process(member) else { return };
         let quotas_before = stored_quotas(cluster, member);
-        let count = pb::RangeRequest { count_only: true, ..everything() };
+        let count = pb::RangeRequest { count_only: true, ..range_of_all_keys() };
         let Outcome::Ok(Reply::Range(before)) = self.operator.call(member, count).await else { return };
         let seen = before.header.unwrap_or_default();
         let start = cluster.time();
-        let Some(file) = self.save(member, process, pause).await else {
+        let Some(file) = self.download_backup(member, process, pause).await else {
             Exemption::BackupInterrupted.count();
             return;
         };
 
-        let restored = self.restored.fetch_add(1, Relaxed);
+        let restored = self.restore_count.fetch_add(1, Relaxed);
         let address = RESTORED_AT.start + restored % RESTORED_AT.len() as Address;
         let new = cluster.beside();
         if let Err(fault) = restore(&new, address, &file) {
@@ -97,7 +97,7 @@ impl<H: Host> Nemesis<H> {
         new.start(address);
         let client = Client::new(new.clone(), Op::OPERATOR, CALL_TIMEOUT).as_root();
         disarm_corrupt(&new, &client, address).await;
-        let range = pb::RangeRequest { serializable: true, ..everything() };
+        let range = pb::RangeRequest { serializable: true, ..range_of_all_keys() };
         let leases = call_until_ok(&new, &client, address, pb::LeaseLeasesRequest {}).await;
         let state = call_until_ok(&new, &client, address, range.clone()).await;
         let has_lost_keys =
@@ -160,7 +160,7 @@ impl<H: Host> Nemesis<H> {
 
     /// Downloads a backup from `member` chunk by chunk, sleeping `pause` after each. Returns `None` if the download
     /// fails or is incomplete, or if `process` has been replaced.
-    async fn save(&self, member: Address, process: Process, pause: Micros) -> Option<Vec<u8>> {
+    async fn download_backup(&self, member: Address, process: Process, pause: Micros) -> Option<Vec<u8>> {
         let cluster = &self.cluster;
         let handle = cluster.handle(member)?;
         // A restarted member may not know yet that what it had shown is committed.

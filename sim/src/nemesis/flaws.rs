@@ -17,7 +17,7 @@ impl<H: Host> Nemesis<H> {
     /// corruption while it runs, and the loss of its state hash.
     pub(super) async fn rot(&self, member: Address, (file, offset, mask): (u64, u64, u8), down: Micros) {
         let cluster = &self.cluster;
-        let options = self.cluster.integrity();
+        let options = self.cluster.integrity_options();
         // With the default interval between consistency checks, the repair would fall into the liveness phase.
         let is_checked = options.repair && options.check_interval != Duration::ZERO;
         let damage = rot::rot(file, offset, mask);
@@ -51,7 +51,7 @@ impl<H: Host> Nemesis<H> {
                 cluster.probe.count(if flaw == Flaw::BadBlock { "unreadable tables" } else { "wrong row" });
                 cluster.set_flaw(member, Some(flaw));
             }
-            None if self.hit(member, damage) => cluster.probe.count("damage while its member runs"),
+            None if self.apply_damage(member, damage) => cluster.probe.count("damage while its member runs"),
             None => return,
         }
         cluster.exempt_from_starting(member);

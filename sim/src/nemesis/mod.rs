@@ -80,13 +80,13 @@ pub struct Nemesis<H: Host> {
     promoting: Arc<Mutex<BTreeSet<NodeId>>>,
     /// When a follower was last picked as a fault's target, and which one, so that simultaneous faults hit the same
     /// follower.
-    picked: Arc<Mutex<PickedFollower>>,
+    picked_follower: Arc<Mutex<PickedFollower>>,
     /// For a fault that waited for a trigger event, the member in which that event occurred.
     triggered_in: Option<Address>,
     /// The address of the member that a fault hit most recently.
     last_hit: Arc<AtomicU32>,
     /// The number of backups that have been restored in this run.
-    restored: Arc<AtomicU32>,
+    restore_count: Arc<AtomicU32>,
     /// The number of fault and operator tasks that have not finished yet.
     in_flight: Arc<AtomicU32>,
 }
@@ -104,10 +104,10 @@ impl<H: Host> Nemesis<H> {
             changing: Arc::default(),
             leaving: Arc::default(),
             promoting: Arc::default(),
-            picked: Arc::default(),
+            picked_follower: Arc::default(),
             triggered_in: None,
             last_hit: Arc::default(),
-            restored: Arc::default(),
+            restore_count: Arc::default(),
             in_flight: Arc::default(),
         }
     }
@@ -136,7 +136,7 @@ impl<H: Host> Nemesis<H> {
             let work = async move {
                 host.sleep_until(fault.at).await;
                 if host.now() < nemesis.calm_from {
-                    nemesis.carry_out(fault.what).await;
+                    nemesis.inject_fault(fault.what).await;
                 }
             };
             self.spawn(work);
@@ -176,7 +176,7 @@ impl<H: Host> Nemesis<H> {
             Who::Newest => living.last().copied(),
             Who::Follower => {
                 let followers: Vec<Address> = living.into_iter().filter(|a| Some(*a) != leader).collect();
-                let mut picked = lock(&self.picked);
+                let mut picked = lock(&self.picked_follower);
                 let now = self.cluster.host.now();
                 if followers.is_empty() {
                     return None;
@@ -221,14 +221,14 @@ impl<H: Host> Nemesis<H> {
     }
 
     /// Returns a boxed future that injects `fault`. Boxing allows the recursion when one fault contains another.
-    fn boxed(self, fault: Fault) -> Pin<Box<dyn Future<Output = ()> + Send>> {
-        Box::pin(async move { self.carry_out(fault).await })
+    fn inject_boxed(self, fault: Fault) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+        Box::pin(async move { self.inject_fault(fault).await })
     }
 
     /// Injects `fault`, and returns when it has ended.
-    pub(crate) async fn carry_out(&self, fault: Fault) {
+    pub(crate) async fn inject_fault(&self, fault: Fault) {
         let Some(who) = fault.who() else {
-            self.cluster_fault(&fault).await;
+            self.inject_cluster_fault(&fault).await;
             return;
         };
         let Some(member) = self.resolve_target(who) else { return };
@@ -237,19 +237,19 @@ impl<H: Host> Nemesis<H> {
             self.last_hit.store(member, Relaxed);
         }
         self.note(member, &fault);
-        self.member_fault(&fault, member).await;
+        self.inject_member_fault(&fault, member).await;
         self.note_end(member, &fault);
     }
 
     /// Injects a fault that does not target one existing member, such as a partition or the crash of all members.
-    async fn cluster_fault(&self, fault: &Fault) {
+    async fn inject_cluster_fault(&self, fault: &Fault) {
         match fault {
             Fault::CrashAll { power, down } => self.crash_all(fault, *power, *down).await,
-            Fault::Split { side, span } => self.split(fault, side, *span).await,
+            Fault::Split { side, span } => self.partition_for(fault, side, *span).await,
             Fault::Seesaw { rounds, span, back } => {
                 for _ in 0..*rounds {
                     let old_leader = self.cluster.leader();
-                    self.split(fault, &self.minority_of_the_leader(), *span).await;
+                    self.partition_for(fault, &self.minority_of_the_leader(), *span).await;
                     if *back {
                         self.transfer_back(old_leader);
                         self.wait(*span / 2).await;
@@ -265,18 +265,18 @@ impl<H: Host> Nemesis<H> {
             Fault::Trap { on, skip, after, what } => {
                 self.wait_for(*on, *skip, *after, (**what).clone()).await
             }
-            Fault::Weather { link, span } => self.weather(fault, *link, *span).await,
+            Fault::Weather { link, span } => self.degrade_all_links(fault, *link, *span).await,
             Fault::MoveLeader { to } => self.move_leader(fault, *to).await,
             Fault::Join { learner, promote } => {
                 let address = self.cluster.free_address();
-                self.exclusively(address, self.join(fault, address, *learner, *promote)).await;
+                self.run_exclusively(address, self.join(fault, address, *learner, *promote)).await;
             }
             one => unreachable!("{one:?} is one member's"),
         }
     }
 
     /// Injects a fault that targets `member`, and returns when the fault has ended.
-    async fn member_fault(&self, fault: &Fault, member: Address) {
+    async fn inject_member_fault(&self, fault: &Fault, member: Address) {
         let cluster = &self.cluster;
         match fault {
             Fault::Crash { power, down, .. } => {
@@ -290,7 +290,7 @@ impl<H: Host> Nemesis<H> {
                 cluster.crash(member, if *power { End::Power } else { End::Kill });
                 self.wait(*down).await;
                 // Another operator must not replace the member meanwhile.
-                self.exclusively(member, self.start_without_disk(member)).await;
+                self.run_exclusively(member, self.start_without_disk(member)).await;
                 cluster.start(member);
             }
             Fault::CrashLoop { rounds, up, .. } => self.crash_loop(member, *rounds, *up).await,
@@ -319,11 +319,11 @@ impl<H: Host> Nemesis<H> {
                 }
             }
             Fault::Replace { learner, down, .. } => {
-                self.exclusively(member, self.replace(member, *learner, *down)).await;
+                self.run_exclusively(member, self.replace(member, *learner, *down)).await;
             }
-            Fault::Leave { linger, .. } => self.exclusively(member, self.leave(member, *linger)).await,
-            Fault::Update { .. } => self.exclusively(member, self.update(member)).await,
-            Fault::Move { down, .. } => self.exclusively(member, self.move_away(member, *down)).await,
+            Fault::Leave { linger, .. } => self.run_exclusively(member, self.leave(member, *linger)).await,
+            Fault::Update { .. } => self.run_exclusively(member, self.update_peer_urls(member)).await,
+            Fault::Move { down, .. } => self.run_exclusively(member, self.move_away(member, *down)).await,
             Fault::Flags { down, flags, .. } => self.change_flags(member, *flags, *down).await,
             Fault::Backup { pause, .. } => self.back_up(member, *pause).await,
             Fault::Hold { inbound, outbound, span, bulk, spread, .. } => {
@@ -336,20 +336,20 @@ impl<H: Host> Nemesis<H> {
                 self.set_links(member, ways, |link| link.spread = 0);
             }
             Fault::Lag { inbound, outbound, link, span, .. } => {
-                self.lag(member, (*inbound, *outbound), *link, *span).await;
+                self.degrade_links_of(member, (*inbound, *outbound), *link, *span).await;
             }
             Fault::Rush { pause, span, looks, leases, .. } => {
                 let until = self.end_after(*span);
                 let burst = Burst { hit: member, looks: *looks, leases: *leases, pause: *pause, until };
                 burst::burst(cluster.clone(), self.rng.clone(), burst).await;
             }
-            other => self.disk_fault(other, member).await,
+            other => self.inject_disk_fault(other, member).await,
         }
     }
 
     /// Injects a fault into the disk of `member`. A fault that could destroy data is skipped unless the other members
     /// hold that data.
-    async fn disk_fault(&self, fault: &Fault, member: Address) {
+    async fn inject_disk_fault(&self, fault: &Fault, member: Address) {
         let cluster = &self.cluster;
         let Some(disk) = cluster.disk(member) else { return };
         let Some(pace) = cluster.pace(member) else { return };
@@ -435,8 +435,8 @@ impl<H: Host> Nemesis<H> {
         for other in others.chain([CLIENTS]) {
             // A member that is cut off from its peers often remains reachable for clients.
             if other == CLIENTS {
-                // This draws also when the links are restored. Skipping that draw would change the runs of pinned
-                // plans.
+                // The chance is drawn even when the links are being restored, where it has no effect. Skipping that
+                // draw would change the runs of pinned plans.
                 let cuts_clients = inbound && outbound && self.rng.chance(500_000);
                 if cut && !cuts_clients {
                     continue;
@@ -464,7 +464,7 @@ impl<H: Host> Nemesis<H> {
         }
     }
 
-    async fn lag(&self, member: Address, ways: (bool, bool), worse: Link, span: Micros) {
+    async fn degrade_links_of(&self, member: Address, ways: (bool, bool), worse: Link, span: Micros) {
         self.set_links(member, ways, |link| *link = Link { cut: link.cut, ..worse });
         self.wait(span).await;
         let usual = self.cluster.net.usual();
@@ -486,11 +486,11 @@ impl<H: Host> Nemesis<H> {
         if self.cluster.host.now() < self.calm_from {
             self.cluster.probe.count("fault at a moment");
             let triggered = Self { triggered_in: Some(member), ..self.clone() };
-            triggered.boxed(what).await;
+            triggered.inject_boxed(what).await;
         }
     }
 
-    async fn split(&self, fault: &Fault, side: &[Address], span: Micros) {
+    async fn partition_for(&self, fault: &Fault, side: &[Address], span: Micros) {
         self.note(0, fault);
         self.set_partition(side, true);
         self.wait(span).await;
@@ -536,7 +536,7 @@ impl<H: Host> Nemesis<H> {
         self.cluster.host.spawn(Process::SIMULATOR, Box::pin(transfer));
     }
 
-    async fn weather(&self, fault: &Fault, worse: Link, span: Micros) {
+    async fn degrade_all_links(&self, fault: &Fault, worse: Link, span: Micros) {
         self.note(0, fault);
         let ends: Vec<Address> = self.cluster.addresses().into_iter().chain([CLIENTS]).collect();
         self.set_link_quality(&ends, worse);

@@ -75,7 +75,7 @@ impl<H: Host> Nemesis<H> {
 
     /// Runs `change`, an operator's action on `member`, unless another one is in progress for that member. With
     /// `one_operator`, a change of any member blocks it. A blocked change is skipped.
-    pub(super) async fn exclusively(&self, member: Address, change: impl Future<Output = ()>) {
+    pub(super) async fn run_exclusively(&self, member: Address, change: impl Future<Output = ()>) {
         {
             let mut changing = self.changing();
             let is_operator_busy = self.cluster.knobs.one_operator && !changing.is_empty();
@@ -89,10 +89,13 @@ impl<H: Host> Nemesis<H> {
     }
 
     /// Sends a `MemberUpdate` that sets the peer URLs of `member` to its current URL.
-    pub(super) async fn update(&self, member: Address) {
+    pub(super) async fn update_peer_urls(&self, member: Address) {
         if let Some(NodeId(id)) = self.cluster.id(member) {
-            self.request(pb::MemberUpdateRequest { id, peer_ur_ls: vec![self.cluster.peer_url(member)] })
-                .await;
+            self.request_change(pb::MemberUpdateRequest {
+                id,
+                peer_ur_ls: vec![self.cluster.peer_url(member)],
+            })
+            .await;
         }
     }
 
@@ -104,7 +107,7 @@ impl<H: Host> Nemesis<H> {
 
     /// Sends the membership change `call` to members, with retries, and returns its definite outcome. Returns `None` if
     /// the attempts or the time run out, or if an earlier attempt may have taken effect.
-    pub(super) async fn request(&self, call: impl Into<Call>) -> Option<Outcome> {
+    pub(super) async fn request_change(&self, call: impl Into<Call>) -> Option<Outcome> {
         let call = call.into();
         let mut may_have_taken_effect = false;
         for _ in 0..TRIES_MAX {
@@ -139,7 +142,7 @@ impl<H: Host> Nemesis<H> {
     async fn remove(&self, member: Address, id: NodeId) -> bool {
         lock(&self.leaving).insert(id);
         self.cluster.moments.come(Moment::Asked, member);
-        match self.request(pb::MemberRemoveRequest { id: id.0 }).await {
+        match self.request_change(pb::MemberRemoveRequest { id: id.0 }).await {
             Some(Outcome::Ok(_)) => true,
             Some(Outcome::Refused { message, .. }) => message.contains("not found"),
             Some(Outcome::Unknown(_)) | None => false,
@@ -150,8 +153,9 @@ impl<H: Host> Nemesis<H> {
     /// joined. Returns its id, or `None` on failure.
     async fn add(&self, address: Address, learner: bool) -> Option<NodeId> {
         let url = peer_url(address);
-        let added =
-            self.request(pb::MemberAddRequest { peer_ur_ls: vec![url.clone()], is_learner: learner }).await;
+        let added = self
+            .request_change(pb::MemberAddRequest { peer_ur_ls: vec![url.clone()], is_learner: learner })
+            .await;
         if matches!(&added, Some(Outcome::Refused { message, .. }) if !message.contains("already exist")) {
             return None;
         }
@@ -166,7 +170,7 @@ impl<H: Host> Nemesis<H> {
                 break;
             }
             // Fetch the current list: a change that got no response may have taken effect since.
-            let mut list = self.members().await;
+            let mut list = self.fetch_members().await;
             // The member may have come up meanwhile, started by another task. Then its disk must not be wiped.
             if let Some(id) = self.cluster.id(address) {
                 return Some(id);
@@ -224,7 +228,7 @@ impl<H: Host> Nemesis<H> {
     }
 
     /// Requests the member list from the leader, or else from any member. Returns an empty list on failure.
-    async fn members(&self) -> MemberList {
+    async fn fetch_members(&self) -> MemberList {
         let member = self.cluster.leader().unwrap_or_else(|| self.any_member());
         // A member that does not know its cluster yet has not opened its client port.
         if self.cluster.handle(member).is_some_and(|handle| handle.members().is_empty()) {
@@ -254,7 +258,7 @@ impl<H: Host> Nemesis<H> {
         {
             return;
         }
-        // This could not be distinguished from a fresh cluster whose other members start later.
+        // A second bootstrap could not be distinguished from a fresh cluster whose other members start later.
         if self.cluster.could_found_anew(member) {
             Exemption::UnknownToPeers.count();
             return;
@@ -299,7 +303,7 @@ impl<H: Host> Nemesis<H> {
         }
         self.cluster.moments.come(Moment::Asked, member);
         lock(&self.promoting).insert(id);
-        let outcome = self.request(pb::MemberPromoteRequest { id: id.0 }).await;
+        let outcome = self.request_change(pb::MemberPromoteRequest { id: id.0 }).await;
         if matches!(outcome, Some(Outcome::Refused { .. })) {
             lock(&self.promoting).remove(&id);
         }
@@ -340,7 +344,7 @@ impl<H: Host> Nemesis<H> {
         self.cluster.give_up(address);
         let Some(id) = self.add(address, learner).await else { return };
         if self.rng.chance(300_000) {
-            self.update(address).await;
+            self.update_peer_urls(address).await;
         }
         if learner && promote {
             self.promote(address, id).await;

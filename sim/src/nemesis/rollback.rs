@@ -25,7 +25,7 @@ impl<H: Host> Nemesis<H> {
     pub(crate) async fn roll_back_after(&self, writes: impl Future<Output = ()>) -> Option<()> {
         let cluster = &self.cluster;
         let member = self.resolve_target(Who::Follower)?;
-        if !cluster.integrity().repair {
+        if !cluster.integrity_options().repair {
             return None;
         }
         let process = cluster.process(member);
@@ -58,7 +58,7 @@ impl<H: Host> Nemesis<H> {
             member,
             text: format!("its disk is rolled back from {lost:?} to {last_kept:?}"),
         });
-        let repairs = cluster.repairs(member);
+        let repairs = cluster.repair_count(member);
         cluster.crash(member, End::Power);
         cluster.roll_back(member, image);
         cluster.start(member);
@@ -69,7 +69,7 @@ impl<H: Host> Nemesis<H> {
             }
         };
         cluster.eventually(caught_up).await?;
-        if cluster.repairs(member) == repairs && self.applied_index(member) < Some(lost.index) {
+        if cluster.repair_count(member) == repairs && self.applied_index(member) < Some(lost.index) {
             // An operator has replaced the member.
             return None;
         }
@@ -94,7 +94,7 @@ impl<H: Host> Nemesis<H> {
     /// returns that entry.
     async fn common_last_entry(&self) -> Option<LogFact> {
         let cluster = &self.cluster;
-        let until = (cluster.host.now() + cluster.knobs.election()).min(self.calm_from);
+        let until = (cluster.host.now() + cluster.knobs.election_timeout()).min(self.calm_from);
         while cluster.host.now() < until {
             let last = cluster.last_durable_entry(cluster.leader()?)?;
             let is_common = cluster.voters().into_iter().all(|voter| {
@@ -130,7 +130,7 @@ impl<H: Host> Nemesis<H> {
             return;
         }
         judged!("repair/unnoticed");
-        if cluster.repairs(member) == repairs {
+        if cluster.repair_count(member) == repairs {
             cluster.fail(format!("repair/unnoticed: member {member} had lost acknowledged entries, and went on without a repair"));
         }
     }

@@ -132,7 +132,7 @@ pub(super) struct Region {
 
 /// Returns the byte ranges in `files` that may be corrupted: those where a member can detect damage, or does not need
 /// the data.
-fn damageable(disk: &MemDisk, files: &[PathBuf]) -> Vec<Region> {
+fn damageable_regions(disk: &MemDisk, files: &[PathBuf]) -> Vec<Region> {
     let segments: Vec<&PathBuf> = files.iter().filter(|path| has_ending(path, ".wal")).collect();
     let mut regions = Vec::new();
     if let Some((tail, before)) = segments.split_last() {
@@ -191,7 +191,7 @@ impl Region {
 pub(super) type Damage = Box<dyn FnOnce(&MemDisk, &[Region]) -> Option<Part> + Send>;
 
 /// Returns the last range of WAL records that may be corrupted, which is normally in the newest segment.
-fn tail(regions: &[Region]) -> Option<&Region> {
+fn last_wal_region(regions: &[Region]) -> Option<&Region> {
     regions.iter().rfind(|region| region.part == Part::Log)
 }
 
@@ -200,7 +200,7 @@ fn tail(regions: &[Region]) -> Option<&Region> {
 pub(super) fn rot(file: u64, offset: u64, mask: u8) -> Damage {
     Box::new(move |disk, regions| {
         // Half of the time, hit the last WAL segment, which every start reads.
-        let region = match tail(regions) {
+        let region = match last_wal_region(regions) {
             Some(tail) if file.is_multiple_of(2) => tail,
             _ => wrapping_get(regions, file / 2)?,
         };
@@ -215,7 +215,7 @@ pub(super) fn rot(file: u64, offset: u64, mask: u8) -> Damage {
 pub(super) fn misdirect(from: u64, to: u64) -> Damage {
     Box::new(move |disk, regions| {
         let log: Vec<&Region> = if from.is_multiple_of(2) {
-            tail(regions).into_iter().collect()
+            last_wal_region(regions).into_iter().collect()
         } else {
             regions.iter().filter(|region| region.part == Part::Log).collect()
         };
@@ -256,7 +256,7 @@ impl<H: Host> Nemesis<H> {
         }
         // Lose power first, so that no unsynced data remains which a later power loss could revert.
         cluster.crash(member, End::Power);
-        let is_needed = self.hit(member, damage);
+        let is_needed = self.apply_damage(member, damage);
         if is_needed {
             cluster.exempt_from_starting(member);
         }
@@ -268,10 +268,10 @@ impl<H: Host> Nemesis<H> {
     }
 
     /// Applies `damage` to the disk of `member` now. Returns whether it hit data that the member may need.
-    pub(super) fn hit(&self, member: Address, damage: Damage) -> bool {
+    pub(super) fn apply_damage(&self, member: Address, damage: Damage) -> bool {
         let cluster = &self.cluster;
         let Some(disk) = cluster.disk(member) else { return false };
-        let regions = damageable(&disk, &cluster.files(member));
+        let regions = damageable_regions(&disk, &cluster.files(member));
         let Some(part) = damage(&disk, &regions) else { return false };
         cluster.probe.count(part.name());
         part.is_needed()
@@ -282,7 +282,7 @@ impl<H: Host> Nemesis<H> {
     /// which it is expected to serve.
     pub(super) async fn supervise(&self, member: Address) {
         let cluster = &self.cluster;
-        let repairs = cluster.integrity().repair;
+        let repairs = cluster.integrity_options().repair;
         let until = self.calm_from + OPERATOR_MAX;
         let deadline = if repairs { self.calm_from + REPAIRED_WITHIN } else { until };
         if repairs {
@@ -335,7 +335,7 @@ impl<H: Host> Nemesis<H> {
             && cluster.exempt_members().contains(&member)
             && !cluster.runs(member)
         {
-            self.exclusively(member, self.replace(member, true, 0)).await;
+            self.run_exclusively(member, self.replace(member, true, 0)).await;
             cluster.host.sleep(REPLACE_EVERY).await;
         }
         if !cluster.exempt_members().contains(&member) {

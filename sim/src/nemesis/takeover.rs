@@ -13,7 +13,7 @@ use kontiki::{
     error::Fault,
     interchange::{self, Takeover},
     lease::Book,
-    raft::{Entry, LogId},
+    raft::{Entry, LogId, SnapshotMeta},
     state,
     storage::{
         Backend as _, Disk as _, EIO, ENOSPC, MemBackend, MemDisk, OpenMode, Paths, snapshot_file,
@@ -29,7 +29,7 @@ use crate::{
     check::Exemption,
     clients::v2,
     cluster::{
-        contents::{Contents, demand, same},
+        contents::{Contents, ensure, ensure_equal},
         probe::Event,
         simulated::{DATA, End},
     },
@@ -141,37 +141,37 @@ struct EtcdDirectory {
     inspection: interchange::Inspection,
 }
 
-fn failed(error: io::Error) -> Fault {
+fn io_fault(error: io::Error) -> Fault {
     Fault::io("the simulated disk", error)
 }
 
 /// Attempts one takeover of etcd's data directory at `paths`, importing into `tables`. The simulated disk has no hard
 /// links, so etcd's databases are copied.
-fn attempt(disk: &MemDisk, paths: &Paths, tables: &MemBackend) -> Result<(), Fault> {
+fn attempt_takeover(disk: &MemDisk, paths: &Paths, tables: &MemBackend) -> Result<(), Fault> {
     // Remove an earlier copy, so that this one is named `etcd.old` and not as a second takeover's would be.
-    remove(disk, &paths.data, OLD).map_err(failed)?;
-    disk.sync_dir(&paths.data).map_err(failed)?;
+    remove(disk, &paths.data, OLD).map_err(io_fault)?;
+    disk.sync_dir(&paths.data).map_err(io_fault)?;
 
     let takeover = Takeover::begin(disk.clone(), paths.clone())?;
-    let open = |dir: &Path| disk.create_dir_all(dir).map(|()| tables.clone()).map_err(failed);
+    let open = |dir: &Path| disk.create_dir_all(dir).map(|()| tables.clone()).map_err(io_fault);
     let staged = takeover.stage(open, |_, _| Err(io::ErrorKind::Unsupported.into()));
     takeover.finish(staged).map(drop)
 }
 
 /// Runs a takeover without interruption. Checks that it is durable, and that only a placeholder remains of etcd's
 /// databases.
-fn complete(disk: &MemDisk, paths: &Paths, tables: &MemBackend) -> Result<(), Fault> {
-    attempt(disk, paths, tables)?;
-    let durable = durable(disk);
-    demand(!Takeover::is_due(&durable, paths), || "a power loss takes it back".into())?;
+fn complete_takeover(disk: &MemDisk, paths: &Paths, tables: &MemBackend) -> Result<(), Fault> {
+    attempt_takeover(disk, paths, tables)?;
+    let durable = durable_copy(disk);
+    ensure(!Takeover::is_due(&durable, paths), || "a power loss takes it back".into())?;
     let remaining = databases_in(&durable, paths)?;
     let is_placeholder =
         matches!(&remaining[..], [(name, text)] if name == "db" && text.starts_with(b"Kontiki placeholder"));
-    demand(is_placeholder, || "the placeholder is not all that is left of etcd's databases".into())
+    ensure(is_placeholder, || "the placeholder is not all that is left of etcd's databases".into())
 }
 
 /// Returns a copy of `disk` as it would be after a power loss that discards everything unsynced.
-fn durable(disk: &MemDisk) -> MemDisk {
+fn durable_copy(disk: &MemDisk) -> MemDisk {
     let disk = disk.fork();
     disk.crash(|_| 0);
     disk
@@ -207,8 +207,8 @@ impl Stopped {
         let to = Paths::new("/export".as_ref(), None);
         let tables = MemBackend::new();
         interchange::hand_over(&disk, &self.paths, &to, &self.tables)?;
-        let disk = durable(&disk);
-        attempt(&disk, &to, &tables)?;
+        let disk = durable_copy(&disk);
+        attempt_takeover(&disk, &to, &tables)?;
         self.contents.are_in(&tables)?;
         let applied = self.contents.position.last.index;
         let raft_state_of = |log: &Recovered| {
@@ -217,7 +217,7 @@ impl Stopped {
             (log.identity, log.hard_state.term, log.hard_state.vote, log.hard_state.commit.max(applied), tail)
         };
         let exported = wal::read(&disk, &to.wal, None)?;
-        same(
+        ensure_equal(
             "ids, term, vote, commit index and entries",
             &raft_state_of(&exported),
             &raft_state_of(&self.log),
@@ -236,12 +236,12 @@ impl Stopped {
         let Self { disk, paths, .. } = self;
         let databases = self.leave_as_etcd(rng, count)?;
         let found = interchange::inspect(disk, paths)?;
-        same("problems of the check", &found.problems, &Vec::new())?;
-        same("members of the check", &found.roster, &self.contents.roster)?;
+        ensure_equal("problems of the check", &found.problems, &Vec::new())?;
+        ensure_equal("members of the check", &found.roster, &self.contents.roster)?;
 
         // Count the disk operations of a takeover, on a copy.
         let trial = disk.fork();
-        attempt(&trial, paths, &MemBackend::new())?;
+        attempt_takeover(&trial, paths, &MemBackend::new())?;
         let operations = trial.operations() - disk.operations();
         let original = EtcdDirectory { databases, inspection: found };
 
@@ -251,7 +251,7 @@ impl Stopped {
                 let copy = disk.fork();
                 self.finish(&copy, &original, 1, &|tables| {
                     copy.crash_at(copy.operations() + operation);
-                    let _ = attempt(&copy, paths, tables);
+                    let _ = attempt_takeover(&copy, paths, tables);
                     copy.crash(|choices| rng.below(choices));
                     Ok(())
                 })?;
@@ -267,12 +267,12 @@ impl Stopped {
             } else {
                 operations - rng.log_between(1, operations)
             };
-            self.interrupt(rng, operation, tables)
+            self.attempt_interrupted_takeover(rng, operation, tables)
         })
     }
 
-    /// Takes `disk` over after up to `interruptions` attempts that `interrupt` makes, and checks what each attempt
-    /// leaves.
+    /// Takes `disk` over after up to `interruptions` attempts that `attempt_interrupted_takeover` makes, and checks
+    /// what each attempt leaves.
     fn finish(
         &self,
         disk: &MemDisk,
@@ -287,22 +287,22 @@ impl Stopped {
                 interruptions -= 1;
                 interrupt(&tables)?;
             } else {
-                complete(disk, paths, &tables)?;
+                complete_takeover(disk, paths, &tables)?;
             }
             self.has_the_log(disk, paths)?;
             if !Takeover::is_due(disk, paths) {
                 break tables;
             }
-            demand(databases_in(disk, paths)? == original.databases, || {
+            ensure(databases_in(disk, paths)? == original.databases, || {
                 "etcd's database has changed".into()
             })?;
         };
 
-        let disk = durable(disk);
+        let disk = durable_copy(disk);
         let old = Paths::new(&paths.data.join(OLD), None);
         self.has_the_log(&disk, &old)?;
-        demand(databases_in(&disk, &old)? == original.databases, || format!("{OLD} lacks etcd's database"))?;
-        same(OLD, &interchange::inspect(&disk, &old)?.handed, &original.inspection.handed)?;
+        ensure(databases_in(&disk, &old)? == original.databases, || format!("{OLD} lacks etcd's database"))?;
+        ensure_equal(OLD, &interchange::inspect(&disk, &old)?.handed, &original.inspection.handed)?;
 
         let tables = tables.crash(0);
         self.contents.are_in(&tables)?;
@@ -311,7 +311,12 @@ impl Stopped {
 
     /// Attempts a takeover that hits a disk error or a crash at its disk operation number `operation`, and then makes
     /// the disk usable again.
-    fn interrupt(&self, rng: &Rng, operation: u64, tables: &MemBackend) -> Result<(), Fault> {
+    fn attempt_interrupted_takeover(
+        &self,
+        rng: &Rng,
+        operation: u64,
+        tables: &MemBackend,
+    ) -> Result<(), Fault> {
         let Self { disk, paths, .. } = self;
         if rng.chance(300_000) {
             disk.fail_at(disk.operations() + operation, *rng.pick(&[EIO, ENOSPC]));
@@ -319,7 +324,7 @@ impl Stopped {
             disk.crash_at(disk.operations() + operation);
         }
         // Ignore the result: the attempt is checked by what it leaves on the disk.
-        let _ = attempt(disk, paths, tables);
+        let _ = attempt_takeover(disk, paths, tables);
         disk.heal();
         disk.revive();
         if rng.chance(500_000) {
@@ -329,7 +334,7 @@ impl Stopped {
             return Ok(());
         }
         // Sync as the member's start would. Until then, a power loss would require another takeover.
-        disk.sync_dir(&paths.member).map_err(failed)
+        disk.sync_dir(&paths.member).map_err(io_fault)
     }
 
     /// Replaces Kontiki's own files with a database in etcd's format, and returns the name and contents of each
@@ -340,17 +345,17 @@ impl Stopped {
         count: &dyn Fn(&'static str),
     ) -> Result<Vec<(String, Vec<u8>)>, Fault> {
         let Self { disk, paths, tables, contents, log } = self;
-        for name in disk.list(&paths.snap).map_err(failed)? {
+        for name in disk.list(&paths.snap).map_err(io_fault)? {
             if name.ends_with(".snap.kontiki") || name.ends_with(".snap.db") {
-                remove(disk, &paths.snap, &name).map_err(failed)?;
+                remove(disk, &paths.snap, &name).map_err(io_fault)?;
             }
         }
         for name in KONTIKI_FILES {
-            remove(disk, &paths.member, name).map_err(failed)?;
+            remove(disk, &paths.member, name).map_err(io_fault)?;
         }
 
         let write_database = |name: &str, tables: &MemBackend| {
-            let file = disk.open(&paths.snap.join(name), OpenMode::Truncate).map_err(failed)?;
+            let file = disk.open(&paths.snap.join(name), OpenMode::Truncate).map_err(io_fault)?;
             interchange::write_database(file, tables)
         };
         let at = contents.position.last.index;
@@ -358,7 +363,7 @@ impl Stopped {
             count("takeover of a database that etcd had just received");
             let older = MemBackend::new();
             let mut batch = Batch::default();
-            state::put_position(&Default::default(), None, &mut batch);
+            state::put_position(&SnapshotMeta::default(), None, &mut batch);
             older.write(batch)?;
             write_database("db", &older)?;
             write_database(&format!("{:016x}.snap.db", at.0), tables)?;
@@ -373,7 +378,7 @@ impl Stopped {
     fn has_the_log(&self, disk: &MemDisk, paths: &Paths) -> Result<(), Fault> {
         let found = wal::read(disk, &paths.wal, None)?;
         let is_same = Recovered { repaired: self.log.repaired.clone(), ..found } == self.log;
-        demand(is_same, || format!("{} is not the log that etcd had", paths.wal.display()))
+        ensure(is_same, || format!("{} is not the log that etcd had", paths.wal.display()))
     }
 }
 
@@ -389,9 +394,9 @@ fn remove(disk: &MemDisk, dir: &Path, name: &str) -> io::Result<()> {
 /// Returns the name and contents of each of etcd's database files in the snapshot directory.
 fn databases_in(disk: &MemDisk, paths: &Paths) -> Result<Vec<(String, Vec<u8>)>, Fault> {
     let mut databases = Vec::new();
-    for name in disk.list(&paths.snap).map_err(failed)? {
+    for name in disk.list(&paths.snap).map_err(io_fault)? {
         if name.ends_with("db") && !name.starts_with("tmp") {
-            let bytes = disk.contents(&paths.snap.join(&name)).map_err(failed)?;
+            let bytes = disk.contents(&paths.snap.join(&name)).map_err(io_fault)?;
             databases.push((name, bytes));
         }
     }

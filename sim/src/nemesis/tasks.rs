@@ -50,7 +50,7 @@ impl<H: Host> Nemesis<H> {
             }
             Task::ListSparePeerUrl { who, down } => {
                 let member = self.resolve_target(who)?;
-                self.exclusively(member, self.list_spare_peer_url(member, down)).await;
+                self.run_exclusively(member, self.list_spare_peer_url(member, down)).await;
             }
             Task::StayAtEndpoint { who, span, is_go_client } => {
                 let until = self.end_after(span);

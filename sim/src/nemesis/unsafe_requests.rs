@@ -46,7 +46,7 @@ impl<H: Host> Nemesis<H> {
         ];
         if changes_members {
             self.send_unsafe(calls).await;
-            self.exclusively(ABSENT[0], self.rely_on_an_absent_learner()).await;
+            self.run_exclusively(ABSENT[0], self.rely_on_an_absent_learner()).await;
             return;
         }
         let voter = self.any_member();
@@ -59,7 +59,8 @@ impl<H: Host> Nemesis<H> {
     /// Adds a learner that never starts, requests what must fail because of it, and removes it.
     async fn rely_on_an_absent_learner(&self) {
         let url = peer_url(ABSENT[0]);
-        let Some(Outcome::Ok(Reply::MemberAdd(added))) = self.request(add(url.clone(), true)).await else {
+        let Some(Outcome::Ok(Reply::MemberAdd(added))) = self.request_change(add(url.clone(), true)).await
+        else {
             return;
         };
         let Some(pb::Member { id, .. }) = added.member else { return };
@@ -68,7 +69,7 @@ impl<H: Host> Nemesis<H> {
         // One of these that arrives after the learner's removal is valid, and leaves a learner that never starts.
         calls.extend([add(peer_url(ABSENT[1]), true), add(url, true)]);
         self.send_unsafe(calls).await;
-        self.request(pb::MemberRemoveRequest { id }).await;
+        self.request_change(pb::MemberRemoveRequest { id }).await;
     }
 
     /// Asks `member` to add a voter, and to remove itself, if the voters that have not long been down would then be no

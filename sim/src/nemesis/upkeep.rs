@@ -72,7 +72,7 @@ impl<H: Host> Nemesis<H> {
         self.cluster.start(member);
         if outcome.reply().is_none() {
             // A member that loses its id is identified by its peer URLs, so the operator must settle the update.
-            self.update(member).await;
+            self.update_peer_urls(member).await;
         }
     }
 
@@ -87,8 +87,11 @@ impl<H: Host> Nemesis<H> {
     pub(super) async fn list_spare_peer_url(&self, member: Address, down: Micros) {
         let Some(NodeId(id)) = self.cluster.id(member) else { return };
         let spare = peer_url_at(member, self.cluster.port(member) + SPARE_PORT_OFFSET);
-        self.request(pb::MemberUpdateRequest { id, peer_ur_ls: vec![self.cluster.peer_url(member), spare] })
-            .await;
+        self.request_change(pb::MemberUpdateRequest {
+            id,
+            peer_ur_ls: vec![self.cluster.peer_url(member), spare],
+        })
+        .await;
         if self.cluster.fault_phase_left() == 0 || !self.cluster.living().contains(&member) {
             return;
         }
@@ -100,7 +103,7 @@ impl<H: Host> Nemesis<H> {
         };
         let withdrawal = async {
             self.wait(down / 2).await;
-            self.update(member).await;
+            self.update_peer_urls(member).await;
         };
         join(restart, withdrawal).await;
     }
@@ -110,7 +113,7 @@ impl<H: Host> Nemesis<H> {
     pub(super) async fn watch_quota(&self) {
         while self.cluster.host.now() < self.calm_from {
             self.wait(self.rng.between(POLL_INTERVAL, 4 * POLL_INTERVAL)).await;
-            if !self.full().is_empty() {
+            if !self.members_with_nospace_alarm().is_empty() {
                 self.free_space().await;
             }
         }
@@ -142,7 +145,7 @@ impl<H: Host> Nemesis<H> {
     }
 
     /// Returns the ids of the members for which any serving member reports a NOSPACE alarm.
-    fn full(&self) -> Vec<NodeId> {
+    fn members_with_nospace_alarm(&self) -> Vec<NodeId> {
         let handles = self.cluster.living().into_iter().filter_map(|member| self.cluster.handle(member));
         let alarms = handles.flat_map(|handle| handle.status().alarms);
         let mut full: Vec<NodeId> =
@@ -173,7 +176,7 @@ impl<H: Host> Nemesis<H> {
     }
 
     async fn disarm(&self) {
-        for NodeId(member_id) in self.full() {
+        for NodeId(member_id) in self.members_with_nospace_alarm() {
             let member = self.cluster.leader().unwrap_or_else(|| self.any_member());
             self.operator.call(member, disarm_request(member_id, pb::AlarmType::Nospace)).await;
         }

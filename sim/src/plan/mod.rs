@@ -165,13 +165,13 @@ pub struct ClusterSettings {
 
 impl ClusterSettings {
     /// Returns the minimum election timeout: `election_ticks` times the tick interval.
-    pub(crate) const fn election(&self) -> Micros {
+    pub(crate) const fn election_timeout(&self) -> Micros {
         self.tick_ms * self.election_ticks * 1_000
     }
 
     /// Returns the time, from the start of the run, by which a cluster without faults has elected its first leader.
     pub(crate) const fn first_leader_by(&self) -> Micros {
-        2 * self.election()
+        2 * self.election_timeout()
     }
 
     /// Returns a generous estimate of the time that one write takes in a cluster without faults.
@@ -181,7 +181,7 @@ impl ClusterSettings {
 
     /// Returns the time within which a member notices that a peer is down, even if their connection stays open.
     pub(crate) const fn absence_noticed_within(&self) -> Micros {
-        12_000_000 + 4 * self.election()
+        12_000_000 + 4 * self.election_timeout()
     }
 
     /// Returns whether leases get checkpoints so often that a run can wait for several.

@@ -23,7 +23,7 @@ struct Profile {
     keys: u8,
     /// The number of keys, counted from the first, on which non-root users get fixed permissions. If 0, their
     /// permissions are drawn at random instead.
-    own: u8,
+    own_keys: u8,
     /// Whether every key range in a request covers just one key.
     single: bool,
     leases: u8,
@@ -49,14 +49,14 @@ struct Scale {
     users: u64,
     watch_ids: u64,
     /// The chance in a million that a put attaches its key to a lease.
-    leased: u32,
+    lease_chance: u32,
     /// The divisor of all drawn durations, such as how long a lock is held. It is above 1 in short runs.
     speedup: Micros,
 }
 
 impl Scale {
     const LARGE: Self =
-        Self { ttl: 12, revisions: 200, names: 2, users: 3, watch_ids: 6, leased: 250_000, speedup: 1 };
+        Self { ttl: 12, revisions: 200, names: 2, users: 3, watch_ids: 6, lease_chance: 250_000, speedup: 1 };
 
     fn span(self, rng: &Rng, low: Micros, high: Micros) -> Micros {
         rng.log_between((low / self.speedup).max(MS), high / self.speedup)
@@ -86,7 +86,7 @@ impl Feature {
 
     /// Returns the kinds of steps that exercise this feature, as the numbers that [`action`] matches on, repeated by
     /// weight.
-    const fn kinds(self) -> &'static [u8] {
+    const fn step_kinds(self) -> &'static [u8] {
         match self {
             Self::Keys => &[0, 0, 2, 2, 4, 5, 5, 19],
             Self::History => &[0, 0, 2, 2, 4, 5, 7, 16, 19],
@@ -123,13 +123,13 @@ pub(crate) fn contending_clients(
         // The user is drawn even without authentication. Skipping that draw would change the plan of each such seed.
         let drawn_user = draw_user(rng, profile.scale);
         let user = if knobs.auth { drawn_user } else { None };
-        let has_fixed_permissions = profile.own > 0 && user.is_some_and(|user| user > 0);
+        let has_fixed_permissions = profile.own_keys > 0 && user.is_some_and(|user| user > 0);
 
         let mut steps = vec![Step { wait: rng.below(begin), action: Action::Become { user } }];
         for _ in 0..steps_per_client {
             let wait = if rng.below(burst) == 0 { rng.below(2 * burst * pause) } else { rng.below(MS) };
             let action = if has_fixed_permissions && rng.chance(600_000) {
-                permitted(rng, knobs, &profile, 400_000)
+                permitted_action(rng, knobs, &profile, 400_000)
             } else {
                 action(rng, knobs, &profile)
             };
@@ -138,7 +138,7 @@ pub(crate) fn contending_clients(
         clients.push(steps);
     }
     if knobs.auth {
-        clients.push(admin(rng, &profile, calm_from));
+        clients.push(draw_admin_steps(rng, &profile, calm_from));
     }
     clients
 }
@@ -152,7 +152,7 @@ fn contending_profile(rng: &Rng, knobs: &ClusterSettings, feature: Feature) -> P
         names: rng.between(1, 2),
         users: rng.between(1, 2),
         watch_ids: 2,
-        leased: if feature.kinds().contains(&8) { leased } else { 0 },
+        lease_chance: if feature.step_kinds().contains(&8) { leased } else { 0 },
         speedup: *rng.pick(&[8, 24]),
     };
     let keys = rng.between(2, CROWDED_KEYS_MAX.into()) as u8;
@@ -161,11 +161,11 @@ fn contending_profile(rng: &Rng, knobs: &ClusterSettings, feature: Feature) -> P
     let scale = Scale { users: if fixes_permissions { 3 } else { scale.users }, ..scale };
     Profile {
         keys,
-        own: if fixes_permissions { keys - 1 } else { 0 },
+        own_keys: if fixes_permissions { keys - 1 } else { 0 },
         single: false,
         leases: rng.between(1, 2) as u8,
         kinds: feature
-            .kinds()
+            .step_kinds()
             .iter()
             .flat_map(|kind| std::iter::repeat_n(*kind, rng.log_between(1, 6) as usize))
             .collect(),
@@ -179,7 +179,7 @@ fn contending_profile(rng: &Rng, knobs: &ClusterSettings, feature: Feature) -> P
 /// Returns the steps of a client that stays at `member` and has a separate watch on each key. It watches from `begin`
 /// on, through a fault phase of length `busy` and one more second. It requests progress notifications, so the oracle
 /// knows how far even an idle watch has come.
-pub(crate) fn observer(member: Address, begin: Micros, busy: Micros) -> Vec<Step> {
+pub(crate) fn observer_steps(member: Address, begin: Micros, busy: Micros) -> Vec<Step> {
     let watches = (0..=CROWDED_KEYS_MAX)
         .map(|key| WatchStep {
             wait: 0,
@@ -220,7 +220,7 @@ pub fn clients(rng: &Rng, knobs: &ClusterSettings, calm_from: Micros, steps_max:
     let fixes_permissions = knobs.auth && keys > 1 && rng.chance(500_000);
     let profile = Profile {
         keys,
-        own: if fixes_permissions { (keys / 2).min(OWN_KEYS_MAX) } else { 0 },
+        own_keys: if fixes_permissions { (keys / 2).min(OWN_KEYS_MAX) } else { 0 },
         single: false,
         leases: rng.log_between(1, 4) as u8,
         kinds: if kinds.is_empty() { vec![0, 1] } else { kinds },
@@ -241,11 +241,11 @@ pub fn clients(rng: &Rng, knobs: &ClusterSettings, calm_from: Micros, steps_max:
         if knobs.auth {
             steps.push(Step { wait: 0, action: Action::Become { user } });
         }
-        let has_fixed_permissions = profile.own > 0 && user.is_some_and(|user| user > 0);
+        let has_fixed_permissions = profile.own_keys > 0 && user.is_some_and(|user| user > 0);
         for _ in 0..steps_per_client {
             let wait = rng.below(pause * 2);
             let action = if has_fixed_permissions {
-                permitted(rng, knobs, &profile, 100_000)
+                permitted_action(rng, knobs, &profile, 100_000)
             } else {
                 action(rng, knobs, &profile)
             };
@@ -254,22 +254,22 @@ pub fn clients(rng: &Rng, knobs: &ClusterSettings, calm_from: Micros, steps_max:
         clients.push(steps);
     }
     if knobs.auth {
-        clients.push(admin(rng, &profile, calm_from));
+        clients.push(draw_admin_steps(rng, &profile, calm_from));
     }
     clients
 }
 
 /// Draws the steps of the administrator: a client that acts as root, creates the users and roles, enables
 /// authentication, and then keeps changing them.
-fn admin(rng: &Rng, profile: &Profile, calm_from: Micros) -> Vec<Step> {
+fn draw_admin_steps(rng: &Rng, profile: &Profile, calm_from: Micros) -> Vec<Step> {
     let begin = Step { wait: rng.below(calm_from / 2), action: Action::Become { user: Some(0) } };
     let mut steps = vec![begin];
-    for request in users(rng, profile) {
+    for request in draw_user_setup(rng, profile) {
         steps.push(Step { wait: rng.below(20 * MS), action: Action::Auth(request) });
     }
 
     // Users with fixed permissions mostly stay within them, so those permissions should seldom change.
-    let changes = if profile.own > 0 { rng.log_between(1, 8) } else { rng.log_between(4, 120) };
+    let changes = if profile.own_keys > 0 { rng.log_between(1, 8) } else { rng.log_between(4, 120) };
     let pause = (calm_from / changes).max(MS);
     for _ in 0..changes {
         steps.push(Step { wait: rng.below(pause * 2), action: Action::Auth(auth(rng, profile)) });
@@ -332,7 +332,7 @@ fn action(rng: &Rng, knobs: &ClusterSettings, profile: &Profile) -> Action {
         },
         17 => match rng.below(5) {
             0 => Action::Leader { name: rng.below(profile.scale.names) as u8 },
-            _ => Action::Turn(turn(rng, profile)),
+            _ => Action::Turn(draw_turn(rng, profile)),
         },
         18 => Action::Sessions(sessions(rng, profile)),
         20 => Action::Auth(auth(rng, profile)),
@@ -346,12 +346,12 @@ const OWN_KEYS_MAX: u8 = 6;
 
 /// Draws an action that uses only the keys on which non-root users have permissions. With `forbidden_chance` in a
 /// million, it draws a transaction that contains one forbidden operation instead.
-fn permitted(rng: &Rng, knobs: &ClusterSettings, profile: &Profile, forbidden_chance: u32) -> Action {
-    let own = Profile { keys: profile.own, single: true, ..profile.clone() };
+fn permitted_action(rng: &Rng, knobs: &ClusterSettings, profile: &Profile, forbidden_chance: u32) -> Action {
+    let own = Profile { keys: profile.own_keys, single: true, ..profile.clone() };
     if !rng.chance(forbidden_chance) {
         return action(rng, knobs, &own);
     }
-    let key = rng.between(profile.own.into(), u64::from(profile.keys) - 1) as u8;
+    let key = rng.between(profile.own_keys.into(), u64::from(profile.keys) - 1) as u8;
     // A key outside the user's permissions, or the previous value of a permitted key, which a write-only user may not
     // read.
     let forbidden = match rng.below(5) {
@@ -403,8 +403,8 @@ fn revision(rng: &Rng, profile: &Profile, ahead: u32) -> Rev {
 }
 
 fn put(rng: &Rng, profile: &Profile) -> PutStep {
-    let lease =
-        if rng.chance(profile.scale.leased) { Some(rng.below(profile.leases.into()) as u8) } else { None };
+    let has_lease = rng.chance(profile.scale.lease_chance);
+    let lease = if has_lease { Some(rng.below(profile.leases.into()) as u8) } else { None };
     PutStep {
         key: rng.below(profile.keys.into()) as u8,
         size: rng.log_between(1, profile.values) as u32,
@@ -503,7 +503,7 @@ fn watch(rng: &Rng, profile: &Profile) -> WatchStep {
 }
 
 /// Draws one use of the Lock or Election service: acquiring, holding and releasing.
-fn turn(rng: &Rng, profile: &Profile) -> TurnStep {
+fn draw_turn(rng: &Rng, profile: &Profile) -> TurnStep {
     TurnStep {
         election: rng.chance(400_000),
         name: rng.below(profile.scale.names) as u8,
@@ -532,15 +532,19 @@ fn sessions(rng: &Rng, profile: &Profile) -> SessionsStep {
 
 /// Draws the Auth requests that create root, the other users, and their roles and permissions, and finally enable
 /// authentication.
-fn users(rng: &Rng, profile: &Profile) -> Vec<AuthStep> {
+fn draw_user_setup(rng: &Rng, profile: &Profile) -> Vec<AuthStep> {
     let mut steps = vec![AuthStep::UserAdd { user: 0 }, AuthStep::GrantRole { user: 0, role: 0 }];
     for role in 1..=profile.scale.users as u8 {
         steps.push(AuthStep::RoleAdd { role });
         // Each key gets a separate permission. The first role may read these keys, the second may write them, and the
         // third both.
         let access = i32::from(role) - 1;
-        steps.extend((0..profile.own).map(|key| AuthStep::Permit { role, span: Span::Key(key), access }));
-        if profile.own == 0 {
+        steps.extend((0..profile.own_keys).map(|key| AuthStep::Permit {
+            role,
+            span: Span::Key(key),
+            access,
+        }));
+        if profile.own_keys == 0 {
             steps.push(permit(rng, profile, role));
         }
     }

@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// Runs one client that keeps sending random requests through the proxies. Never returns.
-pub(super) async fn work<H: Host>(proxies: &Proxies<H>) {
+pub(super) async fn run_client<H: Host>(proxies: &Proxies<H>) {
     let site = &*proxies.site;
     loop {
         let caller = Caller { site, instance: proxies.next().await, identity: site.logins.any(&site.rng) };
@@ -46,7 +46,7 @@ impl<H: Host> Caller<'_, H> {
         let requests = &self.site.requests;
         match (rng.below(24), requests.call()) {
             (0, _) => self.use_a_lease().await,
-            (1 | 2, _) => self.bypass(requests.put(requests.key()).lease).await,
+            (1 | 2, _) => self.put_bypassing_proxies(requests.put(requests.key()).lease).await,
             (_, Call::LeaseKeepAlive(_)) => {
                 let leases = (0..rng.between(1, 4)).map(|_| requests.lease()).collect();
                 self.instance.renew(self.site.logins.metadata(self.identity), leases).await;
@@ -131,7 +131,7 @@ impl<H: Host> Caller<'_, H> {
         let read = pb::RangeRequest { key: key.clone(), ..Default::default() };
         self.call(grant).await;
         let put = pb::PutRequest { lease: grant.id, ..requests.put(key) };
-        join(self.call(put), self.bypass(grant.id)).await;
+        join(self.call(put), self.put_bypassing_proxies(grant.id)).await;
         let time_to_live = pb::LeaseTimeToLiveRequest { id: grant.id, keys: true };
         join(self.call(read.clone()), self.call(time_to_live)).await;
         self.call(pb::LeaseRevokeRequest { id: grant.id }).await;
@@ -140,7 +140,7 @@ impl<H: Host> Caller<'_, H> {
 
     /// Puts a key on `lease` directly at a member, bypassing the proxies. The key is either just outside the proxies'
     /// namespace, or one that they serve; the latter only if they don't cache keys by leasing.
-    async fn bypass(&self, lease: i64) {
+    async fn put_bypassing_proxies(&self, lease: i64) {
         let site = self.site;
         let rng = &site.rng;
         let namespace = site.setup.namespace.as_bytes();

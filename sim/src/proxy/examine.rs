@@ -36,10 +36,10 @@ const PROGRESS_MS_MAX: u64 = 500;
 /// Checks that the proxies work after the faults: client watches get their events and share upstream watches, calls get
 /// responses, and the caches are used and stay within their limits. Retries for `TRIED_FOR` if the cluster fails a
 /// request.
-pub(super) async fn serves<H: Host>(proxies: &Proxies<H>) {
+pub(super) async fn check_liveness<H: Host>(proxies: &Proxies<H>) {
     let site = &proxies.site;
     let rounds = async {
-        while round(proxies).await.is_none() {
+        while check_once(proxies).await.is_none() {
             site.cluster.host.sleep(RETRY_PAUSE).await;
         }
         site.cluster.probe.count("proxy: examined");
@@ -52,7 +52,7 @@ pub(super) async fn serves<H: Host>(proxies: &Proxies<H>) {
 }
 
 /// Checks that the proxies have closed all their upstream watches. Call this after all their clients have left.
-pub(super) async fn closes_watches<H: Host>(proxies: &Proxies<H>) {
+pub(super) async fn check_watches_closed<H: Host>(proxies: &Proxies<H>) {
     proxies.site.cluster.host.sleep(RETRY_PAUSE).await;
     for instance in proxies.ready() {
         let wrong = instance.upstream.observer().unshared(0, 0);
@@ -62,16 +62,16 @@ pub(super) async fn closes_watches<H: Host>(proxies: &Proxies<H>) {
 
 /// Runs all liveness checks of the proxies once. Returns `None` if they could not finish because the cluster had no
 /// leader or failed a request.
-async fn round<H: Host>(proxies: &Proxies<H>) -> Option<()> {
+async fn check_once<H: Host>(proxies: &Proxies<H>) -> Option<()> {
     let site = &proxies.site;
     let leader = site.cluster.leader()?;
     site.traffic().pinned = Some(leader);
-    watches(proxies, leader).await?;
-    watches(proxies, leader).await?;
+    check_watches(proxies, leader).await?;
+    check_watches(proxies, leader).await?;
     revoke_lost_sessions(site, &proxies.ready(), leader).await?;
     for instance in proxies.ready() {
-        calls(site, &instance).await?;
-        caches(site, &instance).await?;
+        check_calls(site, &instance).await?;
+        check_caches(site, &instance).await?;
     }
     Some(())
 }
@@ -80,7 +80,7 @@ async fn round<H: Host>(proxies: &Proxies<H>) -> Option<()> {
 /// calling the cluster for too long. Time does not count as idle while `is_owed` says that the cluster has yet to send
 /// events. Returns `None` if an upstream request fails meanwhile, or a proxy replaces a lost leasing session: the keys
 /// of that session stay held until its lease expires.
-async fn demand<H: Host>(
+async fn require_eventually<H: Host>(
     site: &Site<H>,
     is_owed: impl Fn() -> bool,
     wrong: impl Fn() -> Option<String>,
@@ -106,8 +106,8 @@ async fn demand<H: Host>(
 
 /// Awaits a `call` to a proxy, and fails the run if the proxy stalls on it; `what` names the call in the violation.
 /// Returns `None` if an upstream request fails meanwhile.
-async fn in_time<H: Host, T>(site: &Site<H>, what: &str, call: impl Future<Output = T>) -> Option<T> {
-    let late = demand(site, || false, || Some(format!("proxy/late: {what} has no response")));
+async fn await_or_fail<H: Host, T>(site: &Site<H>, what: &str, call: impl Future<Output = T>) -> Option<T> {
+    let late = require_eventually(site, || false, || Some(format!("proxy/late: {what} has no response")));
     tokio::select! { biased; response = call => Some(response), _ = late => None }
 }
 
@@ -133,7 +133,7 @@ fn delete_op(key: Bytes) -> Request {
 
 /// Puts and then deletes all keys, so that every watch has an event. Then checks that the proxies deliver the events,
 /// and merge client watches into shared upstream watches. Returns `None` if the cluster fails a request.
-async fn watches<H: Host>(proxies: &Proxies<H>, leader: Address) -> Option<()> {
+async fn check_watches<H: Host>(proxies: &Proxies<H>, leader: Address) -> Option<()> {
     let site = &proxies.site;
     let instances = proxies.ready();
     let before: Vec<u64> = instances.iter().map(|instance| instance.upstream.observer().tick()).collect();
@@ -147,7 +147,7 @@ async fn watches<H: Host>(proxies: &Proxies<H>, leader: Address) -> Option<()> {
             let observer = upstream.observer();
             observer.late(put_revision, progress).or_else(|| observer.unshared(put_revision, before))
         };
-        demand(site, || upstream.observer().awaits(delete_revision, progress), wrong).await?;
+        require_eventually(site, || upstream.observer().awaits(delete_revision, progress), wrong).await?;
     }
     Some(())
 }
@@ -176,10 +176,10 @@ pub(super) async fn revoke_lost_sessions<H: Host>(
     Some(())
 }
 
-async fn calls<H: Host>(site: &Site<H>, instance: &Instance<H>) -> Option<()> {
+async fn check_calls<H: Host>(site: &Site<H>, instance: &Instance<H>) -> Option<()> {
     for identity in 0..site.logins.count() {
         let leases = vec![site.requests.lease(), site.requests.lease()];
-        in_time(site, "a renewal", instance.renew(site.logins.metadata(identity), leases)).await?;
+        await_or_fail(site, "a renewal", instance.renew(site.logins.metadata(identity), leases)).await?;
     }
     // With authentication, a proxy has no user with which to release its held keys. With slow reads, a member takes
     // long to notify it.
@@ -187,7 +187,7 @@ async fn calls<H: Host>(site: &Site<H>, instance: &Instance<H>) -> Option<()> {
     if !Exemption::ProxyHeldKey.applies(may_keep_keys) {
         for key in &site.requests.keys {
             let put = pb::PutRequest { lease: 0, ..site.requests.put(key.clone()) };
-            in_time(site, "a put", instance.call(site.logins.metadata(0), put.into())).await?;
+            await_or_fail(site, "a put", instance.call(site.logins.metadata(0), put.into())).await?;
         }
     }
     Some(())
@@ -201,13 +201,13 @@ async fn read<H: Host>(
     let site = &instance.upstream.site;
     let range = pb::RangeRequest { key: key.clone(), serializable, ..Default::default() };
     let call = instance.call(site.logins.metadata(0), range.into());
-    match in_time(site, "a range", call).await?? {
+    match await_or_fail(site, "a range", call).await?? {
         (Outcome::Ok(Reply::Range(reply)), served) => Some((reply, served)),
         _ => None,
     }
 }
 
-async fn caches<H: Host>(site: &Site<H>, instance: &Instance<H>) -> Option<()> {
+async fn check_caches<H: Host>(site: &Site<H>, instance: &Instance<H>) -> Option<()> {
     let cluster = &site.cluster;
     let keys = &site.requests.keys;
     for key in keys {

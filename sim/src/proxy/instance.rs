@@ -86,7 +86,7 @@ impl<H: Host> Instance<H> {
                 polled
             });
             let result = attributed.await;
-            rpc.responded(&result);
+            rpc.record_response(&result);
             Ok(this.end(number, result))
         };
         run_in(&self.upstream.site.cluster.host, self.upstream.process, handler).await.ok()?
@@ -106,7 +106,7 @@ impl<H: Host> Instance<H> {
             let rpc = Rpc::of("LeaseKeepAlive");
             let renewals = rpc.sending_to_proxy(renewals(leases)).map(Ok);
             let renewed = this.services.lease.keep_alive_over(request(&metadata, renewals));
-            let mut renewed = renewed.inspect(|result| rpc.responded(result));
+            let mut renewed = renewed.inspect(|result| rpc.record_response(result));
             while !waiting.is_empty() {
                 let result =
                     renewed.next().await.unwrap_or_else(|| Err(Status::internal("the stream has ended")));

@@ -61,23 +61,23 @@ async fn run<H: Host>(site: Arc<Site<H>>, running: oneshot::Sender<()>) {
     let cluster = &site.cluster;
     let rng = &site.rng;
     let proxies = Proxies::start(&site);
-    let watchers = join_all((0..rng.between(1, 4)).map(|_| watchers::work(&proxies)));
+    let watchers = join_all((0..rng.between(1, 4)).map(|_| watchers::run_client(&proxies)));
     let work = async {
-        let callers = join_all((0..rng.between(2, 4)).map(|_| callers::work(&proxies)));
+        let callers = join_all((0..rng.between(2, 4)).map(|_| callers::run_client(&proxies)));
         tokio::select! {
             biased;
             () = cluster.until(site.calm_from) => {}
             _ = join(callers, proxies.inject_faults()) => {}
         }
         proxies.heal();
-        examine::serves(&proxies).await;
+        examine::check_liveness(&proxies).await;
     };
     tokio::select! {
         biased;
         () = work => {}
         _ = join(watchers, std::future::pending::<()>()) => {}
     }
-    examine::closes_watches(&proxies).await;
+    examine::check_watches_closed(&proxies).await;
     proxies.stop();
     drop(running);
     if let Some(leader) = cluster.leader() {

@@ -35,11 +35,11 @@ pub(super) struct Requests {
     reads: Vec<pb::RangeRequest>,
     watched: Vec<(Bytes, Bytes)>,
     /// The newest revision that any client has seen in a proxy's response.
-    seen: AtomicI64,
+    newest_revision: AtomicI64,
     /// The lease id in the most recently generated grant.
     lease: AtomicI64,
     /// The number of puts generated so far. It is part of each value, which makes the values unique.
-    written: AtomicI64,
+    put_count: AtomicI64,
 }
 
 impl Requests {
@@ -59,9 +59,9 @@ impl Requests {
             kinds,
             reads: Vec::new(),
             watched: Vec::new(),
-            seen: AtomicI64::new(1),
+            newest_revision: AtomicI64::new(1),
             lease: AtomicI64::new(LEASES),
-            written: AtomicI64::new(0),
+            put_count: AtomicI64::new(0),
             rng: rng.clone(),
         };
         requests.reads = (0..rng.log_between(1, 4)).map(|_| requests.plain_read()).collect();
@@ -70,7 +70,7 @@ impl Requests {
     }
 
     pub fn saw(&self, revision: i64) {
-        self.seen.fetch_max(revision, Relaxed);
+        self.newest_revision.fetch_max(revision, Relaxed);
     }
 
     pub fn key(&self) -> Bytes {
@@ -96,8 +96,8 @@ impl Requests {
     }
 
     /// Draws one of the last 12 revisions, counted from the newest that a client has seen.
-    fn recent(&self) -> i64 {
-        (self.seen.load(Relaxed) + 1 - self.rng.log_between(1, 12) as i64).max(1)
+    fn draw_recent_revision(&self) -> i64 {
+        (self.newest_revision.load(Relaxed) + 1 - self.rng.log_between(1, 12) as i64).max(1)
     }
 
     /// Returns the id of the newest lease, or sometimes of the one before it.
@@ -112,7 +112,9 @@ impl Requests {
             Kind::Put => self.put(self.key()).into(),
             Kind::Delete => self.delete().into(),
             Kind::Txn => self.txn(true).into(),
-            Kind::Compact => pb::CompactionRequest { revision: self.recent(), physical: false }.into(),
+            Kind::Compact => {
+                pb::CompactionRequest { revision: self.draw_recent_revision(), physical: false }.into()
+            }
             Kind::Lease => match rng.below(10) {
                 0 | 1 => self.grant().into(),
                 2 => pb::LeaseRevokeRequest { id: self.lease() }.into(),
@@ -144,15 +146,15 @@ impl Requests {
                 continue;
             }
             match option {
-                0 => range.revision = self.recent(),
-                1 => range.min_create_revision = self.recent(),
+                0 => range.revision = self.draw_recent_revision(),
+                1 => range.min_create_revision = self.draw_recent_revision(),
                 2 => range.serializable = true,
                 3 => range.limit = self.rng.between(1, 2) as i64,
                 4 => range.keys_only = true,
                 5 => range.count_only = true,
-                6 => range.min_mod_revision = self.recent(),
-                7 => range.max_mod_revision = self.recent(),
-                _ => range.max_create_revision = self.recent(),
+                6 => range.min_mod_revision = self.draw_recent_revision(),
+                7 => range.max_mod_revision = self.draw_recent_revision(),
+                _ => range.max_create_revision = self.draw_recent_revision(),
             }
         }
     }
@@ -214,17 +216,17 @@ impl Requests {
         let mut read = self.rng.pick(&self.reads).clone();
         read.serializable = self.rng.chance(self.serializable);
         // Rounded down, so that the same past revision is read for a while.
-        let past = (self.seen.load(Relaxed) / 8 * 8).max(1);
+        let past = (self.newest_revision.load(Relaxed) / 8 * 8).max(1);
         match self.rng.below(40) {
             0..5 => read.revision = past,
             5 => read.limit = 1,
             6 => read.keys_only = true,
             7 => read.count_only = true,
             8 => read.sort_order = pb::range_request::SortOrder::Descend as i32,
-            9 => read.min_mod_revision = self.recent(),
-            10 => read.max_mod_revision = self.recent(),
-            11 => read.min_create_revision = self.recent(),
-            12 => read.max_create_revision = self.recent(),
+            9 => read.min_mod_revision = self.draw_recent_revision(),
+            10 => read.max_mod_revision = self.draw_recent_revision(),
+            11 => read.min_create_revision = self.draw_recent_revision(),
+            12 => read.max_create_revision = self.draw_recent_revision(),
             _ => {}
         }
         read
@@ -232,7 +234,7 @@ impl Requests {
 
     pub fn put(&self, key: Bytes) -> pb::PutRequest {
         let rng = &self.rng;
-        let number = self.written.fetch_add(1, Relaxed);
+        let number = self.put_count.fetch_add(1, Relaxed);
         let value = format!("proxied {number}{}", ".".repeat(rng.log_between(1, 40) as usize)).into();
         let lease = if rng.chance(200_000) && self.lease() > LEASES { self.lease() } else { 0 };
         pb::PutRequest { key, value, lease, prev_kv: rng.chance(300_000), ..Default::default() }
@@ -248,8 +250,8 @@ impl Requests {
         let target = self.rng.below(5) as i32;
         let union = match target {
             0 => TargetUnion::Version(self.rng.below(3) as i64),
-            1 => TargetUnion::CreateRevision(self.recent()),
-            2 => TargetUnion::ModRevision(self.recent()),
+            1 => TargetUnion::CreateRevision(self.draw_recent_revision()),
+            2 => TargetUnion::ModRevision(self.draw_recent_revision()),
             3 => TargetUnion::Value("proxied 3".into()),
             _ => TargetUnion::Lease(0),
         };
@@ -312,8 +314,10 @@ impl Requests {
             ..Default::default()
         };
         match rng.below(40) {
-            0..14 => create.start_revision = self.recent(),
-            14..20 => create.start_revision = self.seen.load(Relaxed) + rng.log_between(1, 20) as i64,
+            0..14 => create.start_revision = self.draw_recent_revision(),
+            14..20 => {
+                create.start_revision = self.newest_revision.load(Relaxed) + rng.log_between(1, 20) as i64
+            }
             20 | 21 => create.start_revision = 1,
             22 => create.start_revision = -1,
             // The range ends before it begins.

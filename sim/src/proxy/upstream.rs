@@ -100,7 +100,7 @@ impl<H: Host> Upstream<H> {
         self.site.cluster.probe.event(|| Event::Watch { client, text: format!("proxy: {}", text()) });
     }
 
-    fn reaches(&self, member: Address) -> bool {
+    fn can_reach(&self, member: Address) -> bool {
         let cluster = &self.site.cluster;
         let is_cut = cluster.net.link(CLIENTS, member).cut || cluster.net.link(member, CLIENTS).cut;
         !is_cut && cluster.host.now() >= self.cut_until.load(Relaxed) && cluster.handle(member).is_some()
@@ -108,13 +108,13 @@ impl<H: Host> Upstream<H> {
 
     /// Picks the member for the proxy's next upstream call, round-robin among those that it can reach. Fails with
     /// `Unavailable` after a short wait if there is none.
-    async fn pick(&self) -> Result<Address, Status> {
+    async fn pick_member(&self) -> Result<Address, Status> {
         let pinned = self.site.traffic().pinned;
         let mut members = match pinned {
             Some(member) => vec![member],
             None => self.site.cluster.addresses(),
         };
-        members.retain(|member| self.reaches(*member));
+        members.retain(|member| self.can_reach(*member));
         if members.is_empty() {
             self.site.traffic().failures += 1;
             self.site.cluster.host.sleep(PING_EVERY).await;
@@ -172,7 +172,7 @@ impl<H: Host> Upstream<H> {
         self.site.cluster.fail_if(outside);
 
         let exchange = async {
-            let member = if let Some(member) = member { member } else { self.pick().await? };
+            let member = if let Some(member) = member { member } else { self.pick_member().await? };
             self.send(&who, member, call.clone()).await.map_err(|_| connection_reset())
         };
         let outcome = exchange.await.unwrap_or_else(|status| Outcome::Unknown(status.message().into()));
@@ -203,7 +203,7 @@ impl<H: Host> Upstream<H> {
         if site.draws_fault(site.holds) {
             site.hold(HOLD_MAX).await;
         }
-        let member = self.pick().await?;
+        let member = self.pick_member().await?;
         let (process, api) = site.cluster.api(member).ok_or_else(connection_reset)?;
         let (to_member, passed) = mpsc::unbounded_channel();
         let passed = stream::unfold(passed, |mut passed| async { Some((Ok(passed.recv().await?), passed)) });
@@ -315,7 +315,7 @@ impl<H: Host> Watch<H> {
         let member = self.member;
         loop {
             let is_pinned_elsewhere = site.traffic().pinned.is_some_and(|pinned| pinned != member);
-            if is_pinned_elsewhere || !self.upstream.reaches(member) || site.draws_fault(site.breaks) {
+            if is_pinned_elsewhere || !self.upstream.can_reach(member) || site.draws_fault(site.breaks) {
                 return Err(connection_reset());
             }
             if let Some(next) = self.arrived.pop() {
@@ -427,7 +427,7 @@ impl<H: Host> Upstream<H> {
         who: Who,
         requests: mpsc::UnboundedReceiver<pb::LeaseKeepAliveRequest>,
     ) -> Result<Responses<pb::LeaseKeepAliveResponse>, Status> {
-        let member = self.pick().await.inspect_err(|status| self.note_failure(&who, status))?;
+        let member = self.pick_member().await.inspect_err(|status| self.note_failure(&who, status))?;
         let upstream = self.clone();
         let requests =
             stream::unfold(requests, |mut requests| async { Some((requests.recv().await?, requests)) });
@@ -435,7 +435,7 @@ impl<H: Host> Upstream<H> {
             let upstream = upstream.clone();
             let who = who.clone();
             async move {
-                let member = if upstream.reaches(member) { Some(member) } else { None };
+                let member = if upstream.can_reach(member) { Some(member) } else { None };
                 match upstream.call(who, member, request.into()).await? {
                     Reply::LeaseKeepAlive(response) => Ok(response),
                     other => unreachable!("a member has responded with {other:?}"),

@@ -22,7 +22,7 @@ const WATCHES_MAX: usize = 5;
 
 /// Runs one watching client, which opens one stream after another on random proxies. The stream that is open when the
 /// faults end stays open for the liveness checks.
-pub(super) async fn work<H: Host>(proxies: &Proxies<H>) {
+pub(super) async fn run_client<H: Host>(proxies: &Proxies<H>) {
     let site = &proxies.site;
     while !site.is_liveness_phase() {
         let instance = proxies.next().await;
@@ -68,11 +68,11 @@ async fn watch<H: Host>(instance: Instance<H>, metadata: MetadataMap) {
             match next {
                 Some(Ok(response)) => ready.push(response),
                 Some(Err(status)) => {
-                    stream.cut(Some(status));
+                    stream.on_stream_end(Some(status));
                     return;
                 }
                 None => {
-                    stream.cut(None);
+                    stream.on_stream_end(None);
                     return;
                 }
             }
@@ -128,7 +128,7 @@ impl<H: Host> Stream<H> {
         cluster.fail_if(wrong);
     }
 
-    fn cut(&self, status: Option<Status>) {
+    fn on_stream_end(&self, status: Option<Status>) {
         let cluster = &self.upstream.site.cluster;
         cluster.probe.count("proxy: stream ended");
         self.upstream.trace(|| format!("stream {} ends with {status:?}", self.number));

@@ -13,7 +13,7 @@ use kontiki::{
 
 use super::{
     liveness::{CHECK_TIMEOUT, live_voters},
-    preconditions::relays_end,
+    preconditions::wait_for_relays_to_end,
 };
 use crate::{
     base::units::{Address, Micros},
@@ -41,8 +41,8 @@ const COMPACTION_MAX: Micros = 4_500_000;
 
 /// Checks that some voter accepts a write within the bound `WRITES_WITHIN`. Call this right after the faults have
 /// ended, while a majority of the members is healthy.
-pub(super) async fn writes_soon<H: Host>(cluster: SimCluster<H>, plan: Plan) {
-    let election = plan.knobs.election();
+pub(super) async fn check_writes_soon<H: Host>(cluster: SimCluster<H>, plan: Plan) {
+    let election = plan.knobs.election_timeout();
     let began = cluster.host.now();
     let until = began + WRITES_WITHIN * election + WRITE_MARGIN;
     let client = Client::new(cluster.clone(), 907, (2 * election).max(1_000_000)).as_root();
@@ -68,7 +68,8 @@ pub(super) async fn writes_soon<H: Host>(cluster: SimCluster<H>, plan: Plan) {
 /// change. Counts an exemption if they are not.
 pub(super) fn is_steady(knobs: &ClusterSettings) -> bool {
     let slowest = 2 * knobs.link.delay.1 + knobs.sync.1;
-    let is_steady = knobs.link.loss == 0 && slowest * 4 < knobs.election() && knobs.drift_ppm <= 20_000;
+    let is_steady =
+        knobs.link.loss == 0 && slowest * 4 < knobs.election_timeout() && knobs.drift_ppm <= 20_000;
     !Exemption::UnsteadyCluster.applies(!is_steady)
 }
 
@@ -78,7 +79,7 @@ pub(super) fn leader_of_healthy<H: Host>(cluster: &SimCluster<H>) -> Option<(Add
     let serving = live_voters(cluster);
     let all_are_healthy =
         cluster.voters().iter().all(|voter| serving.contains(voter)) && cluster.exempt_members().is_empty();
-    let leader_and_term = leads(cluster)?;
+    let leader_and_term = current_leader_and_term(cluster)?;
     if !all_are_healthy || !is_steady(&cluster.knobs) {
         return None;
     }
@@ -93,8 +94,8 @@ pub(super) async fn leader_without_relays<H: Host>(cluster: &SimCluster<H>) -> O
     if chance > 0 && cluster.has(ScenarioOption::Relay) {
         cluster.probe.count("preemption ended before a check");
         cluster.stops_ended.get_or_init(|| ());
-        cluster.host.sleep(Stops::longest(span_max)).await;
-        if !relays_end(cluster).await {
+        cluster.host.sleep(Stops::longest_preemption(span_max)).await;
+        if !wait_for_relays_to_end(cluster).await {
             return None;
         }
     }
@@ -107,7 +108,7 @@ pub(super) async fn stop_the_leader<H: Host>(cluster: &SimCluster<H>, plan: &Pla
     let voters = cluster.voters();
     let serving = live_voters(cluster);
     let all_serve = voters.iter().all(|voter| serving.contains(voter));
-    let Some((leader, term)) = leads(cluster) else { return };
+    let Some((leader, term)) = current_leader_and_term(cluster) else { return };
     if voters.len() < 3 || !all_serve || !is_steady(&plan.knobs) {
         return;
     }
@@ -122,12 +123,12 @@ pub(super) async fn stop_the_leader<H: Host>(cluster: &SimCluster<H>, plan: &Pla
 
 /// Puts a heavy read load on the leader without any fault, and checks that it stays the leader. If
 /// backend reads are slow, also checks that short reads and a compaction are not starved.
-pub(super) async fn lead_under_load<H: Host>(cluster: &SimCluster<H>, plan: &Plan) {
+pub(super) async fn check_leads_under_load<H: Host>(cluster: &SimCluster<H>, plan: &Plan) {
     let knobs = &plan.knobs;
     if !is_steady(knobs) {
         return;
     }
-    let Some((leader, term)) = leads(cluster) else { return };
+    let Some((leader, term)) = current_leader_and_term(cluster) else { return };
     cluster.probe.count("peace under load");
     let client = Client::new(cluster.clone(), 908, CHECK_TIMEOUT).as_root();
     let mut success = Vec::with_capacity(KEYS);
@@ -137,7 +138,7 @@ pub(super) async fn lead_under_load<H: Host>(cluster: &SimCluster<H>, plan: &Pla
     }
     client.call(leader, pb::TxnRequest { success, ..Default::default() }).await;
 
-    let until = cluster.host.now() + 6 * knobs.election() + 500_000;
+    let until = cluster.host.now() + 6 * knobs.election_timeout() + 500_000;
     for _ in 0..READERS {
         let reading = read_all(cluster.clone(), client.clone(), leader, until);
         cluster.host.spawn(Process::SIMULATOR, Box::pin(reading));
@@ -146,7 +147,7 @@ pub(super) async fn lead_under_load<H: Host>(cluster: &SimCluster<H>, plan: &Pla
         check_short_reads(cluster, &client, leader, until).await;
     }
     cluster.until(until).await;
-    cluster.fail_if(liveness::leads_on((leader, term), leads(cluster)));
+    cluster.fail_if(liveness::leads_on((leader, term), current_leader_and_term(cluster)));
     if knobs.read > 0 && knobs.compaction_pause_ms == 0 {
         compact_under_a_reader(cluster, &client, leader).await;
     }
@@ -165,7 +166,7 @@ async fn check_short_reads<H: Host>(
     let range = pb::RangeRequest { key: "peace".into(), range_end, serializable: true, ..Default::default() };
     let long_read = Time(KEYS as Micros * knobs.read + 2 * knobs.link.delay.1);
     while cluster.host.now() < until {
-        cluster.host.sleep(knobs.election()).await;
+        cluster.host.sleep(knobs.election_timeout()).await;
         let began = cluster.time();
         client.call_once(member, range.clone().into()).await;
         let took = cluster.time().since(began);
@@ -194,8 +195,12 @@ async fn compact_under_a_reader<H: Host>(cluster: &SimCluster<H>, client: &Clien
     }
 
     cluster.probe.count("compaction under a reader");
-    let reading =
-        read_all(cluster.clone(), client.clone(), member, cluster.host.now() + cluster.knobs.election());
+    let reading = read_all(
+        cluster.clone(),
+        client.clone(),
+        member,
+        cluster.host.now() + cluster.knobs.election_timeout(),
+    );
     cluster.host.spawn(Process::SIMULATOR, Box::pin(reading));
     let put = client.call(member, pb::PutRequest { key: "peace000".into(), ..Default::default() }).await;
     if let Some(header) = put.reply().and_then(Reply::header) {
@@ -205,7 +210,7 @@ async fn compact_under_a_reader<H: Host>(cluster: &SimCluster<H>, client: &Clien
 
 async fn read_all<H: Host>(cluster: SimCluster<H>, client: Client<H>, member: Address, until: Micros) {
     // Reads that take no simulated time can't keep the member busy, however frequent they are.
-    let pause = if cluster.knobs.read > 0 { 20_000 } else { cluster.knobs.election() / 2 };
+    let pause = if cluster.knobs.read > 0 { 20_000 } else { cluster.knobs.election_timeout() / 2 };
     while cluster.host.now() < until {
         let range = pb::RangeRequest {
             key: "peace".into(),
@@ -221,7 +226,7 @@ async fn read_all<H: Host>(cluster: SimCluster<H>, client: Client<H>, member: Ad
 }
 
 /// Returns the address of the current leader and its term, or `None` if there is no leader.
-pub(super) fn leads<H: Host>(cluster: &SimCluster<H>) -> Option<(Address, u64)> {
+pub(super) fn current_leader_and_term<H: Host>(cluster: &SimCluster<H>) -> Option<(Address, u64)> {
     let leader = cluster.leader()?;
     Some((leader, cluster.term(leader)?))
 }

@@ -64,14 +64,14 @@ pub(super) fn are_done_now<H: Host>(cluster: &SimCluster<H>) -> bool {
 /// revision up to which automatic compaction has to proceed.
 fn pending_work<H: Host>(cluster: &SimCluster<H>, member: Address, written: Revision) -> Option<String> {
     let handle = cluster.handle(member)?;
-    unpublished(&handle, cluster.started_with(member)?)
+    describe_unpublished_attributes(&handle, cluster.started_with(member)?)
         .or_else(|| outdated_peer_url(cluster, member, &handle))
-        .or_else(|| uncompacted(cluster, member, &handle, written))
-        .or_else(|| unpurged(cluster, member, &handle))
+        .or_else(|| describe_overdue_compaction(cluster, member, &handle, written))
+        .or_else(|| describe_unpurged_files(cluster, member, &handle))
         .or_else(|| cluster.unrepaired_damage(member, handle.members().len() > 1))
 }
 
-fn unpublished<H: Host>(handle: &SimHandle<H>, options: MemberOptions) -> Option<String> {
+fn describe_unpublished_attributes<H: Host>(handle: &SimHandle<H>, options: MemberOptions) -> Option<String> {
     let listed = handle.members().into_iter().find(|listed| listed.id == handle.header().member)?;
     let listed = (listed.name, listed.client_urls);
     let flags = (options.name, options.client_urls);
@@ -101,7 +101,7 @@ fn outdated_peer_url<H: Host>(
     None
 }
 
-fn uncompacted<H: Host>(
+fn describe_overdue_compaction<H: Host>(
     cluster: &SimCluster<H>,
     member: Address,
     handle: &SimHandle<H>,
@@ -130,7 +130,11 @@ fn has_unfinished_compaction<H: Host>(cluster: &SimCluster<H>, member: Address) 
 
 /// Describes what would eventually fill the disk of `member`: an overdue checkpoint, or a file of a snapshot that its
 /// peer no longer needs. Returns `None` if there is neither.
-fn unpurged<H: Host>(cluster: &SimCluster<H>, member: Address, handle: &SimHandle<H>) -> Option<String> {
+fn describe_unpurged_files<H: Host>(
+    cluster: &SimCluster<H>,
+    member: Address,
+    handle: &SimHandle<H>,
+) -> Option<String> {
     let disk = cluster.disk(member)?;
     let Paths { snap: dir, backend, .. } = Paths::new(DATA.as_ref(), None);
     let (Ok(snapshots), Ok(files)) = (list_snapshots(&disk, &dir), disk.list(&dir)) else {

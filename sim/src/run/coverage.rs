@@ -310,7 +310,7 @@ impl Coverage {
         }
     }
 
-    fn reach(&mut self, table: usize, row: &'static str, column: &'static str) {
+    fn count_cell(&mut self, table: usize, row: &'static str, column: &'static str) {
         *self.0.entry((TABLES[table].name, row, column)).or_default() += 1;
     }
 
@@ -322,9 +322,9 @@ impl Coverage {
         };
         let name = op.call.name();
         if CALLS.contains(&name) {
-            self.reach(CALLS_BY_OUTCOME, name, how);
+            self.count_cell(CALLS_BY_OUTCOME, name, how);
         } else if OTHER_CALLS.contains(&name) {
-            self.reach(OTHER_CALLS_BY_OUTCOME, name, how);
+            self.count_cell(OTHER_CALLS_BY_OUTCOME, name, how);
         }
         if plan.knobs.auth {
             self.take_user(op);
@@ -356,13 +356,13 @@ impl Coverage {
             _ => WRITES,
         };
         for option in rows {
-            self.reach(table, option, how);
+            self.count_cell(table, option, how);
         }
         let end = op.end.map_or(u64::MAX, |end| end.0);
         for fault in &plan.faults {
             let until = (fault.at + fault.what.span()).min(plan.calm_from);
             if CALLS.contains(&name) && fault.at <= end && op.start.0 <= until {
-                self.reach(CALLS_BY_FAULT, op.call.name(), fault.what.name());
+                self.count_cell(CALLS_BY_FAULT, op.call.name(), fault.what.name());
             }
         }
     }
@@ -379,7 +379,7 @@ impl Coverage {
             Outcome::Unknown(_) => None,
         };
         if let Some(how) = how {
-            self.reach(USERS, who, how);
+            self.count_cell(USERS, who, how);
         }
     }
 
@@ -420,7 +420,7 @@ impl Coverage {
         }
         for row in rows {
             for column in &columns {
-                self.reach(WATCHES, row, column);
+                self.count_cell(WATCHES, row, column);
             }
         }
     }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use kontiki::{server::api::MemberApi as _, wire::etcdserverpb as pb};
 
 use super::{
-    availability::{is_steady, leads},
+    availability::{current_leader_and_term, is_steady},
     liveness::{CHECK_TIMEOUT, live_voters},
 };
 use crate::{
@@ -77,11 +77,11 @@ pub(super) async fn examine<H: Host>(cluster: &SimCluster<H>, plan: &Plan) {
     cluster.probe.count("damaged leader: followers lag");
     cluster.set_flaw(leader, Some(Flaw::BadBlock));
     cluster.exempt_from_starting(leader);
-    // Otherwise the snapshot that fails may be the first sign of the damage.
-    if cluster.integrity().check_interval != Duration::ZERO
+    // Without periodic consistency checks, the snapshot that fails may be the first sign of the damage.
+    if cluster.integrity_options().check_interval != Duration::ZERO
         && Rng::of(plan.seed, "damaged leader").chance(500_000)
     {
-        leadership_moves_for_good(cluster, leader).await;
+        check_leadership_moves_for_good(cluster, leader).await;
     }
 
     for member in &lagging {
@@ -89,7 +89,7 @@ pub(super) async fn examine<H: Host>(cluster: &SimCluster<H>, plan: &Plan) {
     }
     judge::judged!("liveness/damaged-leader");
     let have_caught_up =
-        eventually(cluster, || lagging.iter().all(|member| applied_index(*member) >= written)).await;
+        poll_until(cluster, || lagging.iter().all(|member| applied_index(*member) >= written)).await;
     if !have_caught_up {
         cluster.fail(format!(
             "liveness/damaged-leader: members {lagging:?} do not catch up, although a voter has intact data"
@@ -99,23 +99,23 @@ pub(super) async fn examine<H: Host>(cluster: &SimCluster<H>, plan: &Plan) {
 
 /// Gives the `damaged` leader the highest leader priority, and checks that another voter nevertheless becomes the
 /// leader and stays so.
-async fn leadership_moves_for_good<H: Host>(cluster: &SimCluster<H>, damaged: Address) {
+async fn check_leadership_moves_for_good<H: Host>(cluster: &SimCluster<H>, damaged: Address) {
     let Some(id) = cluster.id(damaged) else { return };
     cluster.probe.count("damaged leader: it has the highest priority");
     cluster.net.set_leader_priority(id, 1);
-    if !eventually(cluster, || cluster.leader().is_some_and(|leader| leader != damaged)).await {
+    if !poll_until(cluster, || cluster.leader().is_some_and(|leader| leader != damaged)).await {
         cluster.fail(format!("liveness/damaged-leader: member {damaged} still leads"));
         return;
     }
-    let before = leads(cluster);
-    cluster.host.sleep(STABLE_FOR * cluster.knobs.election()).await;
-    if leads(cluster) != before {
+    let before = current_leader_and_term(cluster);
+    cluster.host.sleep(STABLE_FOR * cluster.knobs.election_timeout()).await;
+    if current_leader_and_term(cluster) != before {
         cluster.fail(format!("liveness/damaged-leader: the leader and term {before:?} have changed again"));
     }
 }
 
 /// Polls `condition` for up to `WITHIN`, and returns whether it became true.
-async fn eventually<H: Host>(cluster: &SimCluster<H>, condition: impl Fn() -> bool) -> bool {
+async fn poll_until<H: Host>(cluster: &SimCluster<H>, condition: impl Fn() -> bool) -> bool {
     let until = cluster.host.now() + WITHIN;
     while !condition() && cluster.host.now() < until {
         cluster.host.sleep(POLL_INTERVAL).await;

@@ -34,7 +34,7 @@ const CATCH_UP: Micros = 500_000;
 
 /// Waits until the cluster is idle, and returns whether the oracles already accept the history under strict time
 /// limits. If so, the history's settings are final, and the rest of the liveness phase can be skipped.
-pub(super) async fn comes_to_rest<H: Host>(cluster: &SimCluster<H>, plan: &Plan) -> bool {
+pub(super) async fn wait_until_idle<H: Host>(cluster: &SimCluster<H>, plan: &Plan) -> bool {
     let client = Client::new(cluster.clone(), 912, CATCH_UP).as_root();
     while !is_idle(cluster, &client).await {
         if cluster.host.now() > plan.calm_from + WITHIN {
@@ -70,7 +70,7 @@ pub(super) async fn comes_to_rest<H: Host>(cluster: &SimCluster<H>, plan: &Plan)
 /// Whether no client waits for a cleanup, no lease is left, and each live voter has streams to the others, has finished
 /// its background work, and accepts a write.
 async fn is_idle<H: Host>(cluster: &SimCluster<H>, client: &Client<H>) -> bool {
-    if cluster.owes_something() {
+    if cluster.has_pending_expectation() {
         return false;
     }
     let members = live_voters(cluster);

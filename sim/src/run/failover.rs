@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use futures_util::future::{join, join_all};
 use kontiki::wire::etcdserverpb as pb;
 
-use super::availability::{leader_without_relays, leads};
+use super::availability::{current_leader_and_term, leader_without_relays};
 use crate::{
     base::{
         rng::Rng,
@@ -59,7 +59,7 @@ pub(super) async fn examine<H: Host>(cluster: &SimCluster<H>, plan: &Plan, cause
     join_all(followers.iter().map(|member| write_and_read(cluster, &client, *member))).await;
 
     let pause_max = match cause {
-        Cause::Priority => knobs.election(),
+        Cause::Priority => knobs.election_timeout(),
         Cause::Kill => knobs.tick_ms * 2_000,
     };
     let load = followers.iter().map(|member| async {
@@ -69,10 +69,10 @@ pub(super) async fn examine<H: Host>(cluster: &SimCluster<H>, plan: &Plan, cause
         }
     });
     let change = async {
-        cluster.host.sleep(rng.below(2 * round_trip(knobs))).await;
+        cluster.host.sleep(rng.below(2 * longest_round_trip(knobs))).await;
         match cause {
-            Cause::Priority => prefer(cluster, preferred).await,
-            Cause::Kill => kill(cluster, leader, followers.len()).await,
+            Cause::Priority => check_priority_moves_leadership(cluster, preferred).await,
+            Cause::Kill => check_failover_after_kill(cluster, leader, followers.len()).await,
         }
         is_over.store(true, Relaxed);
     };
@@ -81,7 +81,7 @@ pub(super) async fn examine<H: Host>(cluster: &SimCluster<H>, plan: &Plan, cause
 
 /// Returns the longest time for a peer message, an fsync at its receiver, and the response, in a cluster without
 /// faults.
-const fn round_trip(knobs: &ClusterSettings) -> Micros {
+const fn longest_round_trip(knobs: &ClusterSettings) -> Micros {
     2 * knobs.link.delay.1 + knobs.sync.1
 }
 
@@ -106,21 +106,23 @@ async fn write_and_read<H: Host>(cluster: &SimCluster<H>, client: &Client<H>, me
     }
 }
 
-async fn kill<H: Host>(cluster: &SimCluster<H>, leader: Address, followers: usize) {
+async fn check_failover_after_kill<H: Host>(cluster: &SimCluster<H>, leader: Address, followers: usize) {
     let knobs = &cluster.knobs;
     let before = cluster.term(leader);
     judge::judged!("liveness/failover");
     cluster.crash(leader, End::Kill);
-    if !cluster.net.refuses(leader) {
+    if !cluster.net.refuses_connections(leader) {
         cluster.probe.count("failover: the leader's machine vanished");
         return;
     }
     cluster.probe.count("failover: the leader's port refused");
     // Two followers need one round of votes, and wait for no tick. More may split the vote.
     let repeats = if followers == 2 { 0 } else { 2 };
-    let bound = 50_000 + 10 * round_trip(knobs) + repeats * (5_000 * knobs.tick_ms + 3 * round_trip(knobs));
+    let bound = 50_000
+        + 10 * longest_round_trip(knobs)
+        + repeats * (5_000 * knobs.tick_ms + 3 * longest_round_trip(knobs));
     cluster.host.sleep(bound).await;
-    if leads(cluster).map(|(_, term)| term) <= before {
+    if current_leader_and_term(cluster).map(|(_, term)| term) <= before {
         cluster.fail(format!(
             "liveness/failover: nobody leads {} ms after member {leader} was killed",
             bound / 1_000
@@ -128,14 +130,14 @@ async fn kill<H: Host>(cluster: &SimCluster<H>, leader: Address, followers: usiz
     }
 }
 
-async fn prefer<H: Host>(cluster: &SimCluster<H>, member: Address) {
-    let Some((_, term)) = leads(cluster) else { return };
+async fn check_priority_moves_leadership<H: Host>(cluster: &SimCluster<H>, member: Address) {
+    let Some((_, term)) = current_leader_and_term(cluster) else { return };
     let Some(id) = cluster.id(member) else { return };
     cluster.probe.count("failover: a follower got a higher priority");
     judge::judged!("liveness/priority");
     cluster.net.set_leader_priority(id, 1);
-    cluster.host.sleep(MOVES_WITHIN * cluster.knobs.election()).await;
-    let now = leads(cluster);
+    cluster.host.sleep(MOVES_WITHIN * cluster.knobs.election_timeout()).await;
+    let now = current_leader_and_term(cluster);
     if now != Some((member, term + 1)) {
         cluster.fail(format!(
             "liveness/priority: member {member} was preferred in term {term}, and now it is {now:?}"

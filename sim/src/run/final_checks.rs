@@ -2,7 +2,7 @@
 
 use super::{
     availability, damaged_leader, divergence, endpoint, failover, liveness,
-    preconditions::{relays_end, voters_catch_up},
+    preconditions::{wait_for_relays_to_end, wait_for_voters_to_catch_up},
     quiet, routine_requests, services, slow_disks,
 };
 use crate::{
@@ -18,10 +18,10 @@ pub(super) async fn run<H: Host>(cluster: &SimCluster<H>, plan: &Plan, checks: &
         if !cluster.failures().is_empty() {
             return;
         }
-        if cluster.has(ScenarioOption::Relay) && !relays_end(cluster).await {
+        if cluster.has(ScenarioOption::Relay) && !wait_for_relays_to_end(cluster).await {
             return;
         }
-        if !voters_catch_up(cluster).await {
+        if !wait_for_voters_to_catch_up(cluster).await {
             return;
         }
         run_one(cluster, plan, *check).await;
@@ -32,15 +32,15 @@ async fn run_one<H: Host>(cluster: &SimCluster<H>, plan: &Plan, check: FinalChec
     match check {
         FinalCheck::Services => services::examine(cluster, plan).await,
         FinalCheck::Turns => queues::examine(cluster, plan.seed, &liveness::live_voters(cluster)).await,
-        FinalCheck::ReadLoad => availability::lead_under_load(cluster, plan).await,
+        FinalCheck::ReadLoad => availability::check_leads_under_load(cluster, plan).await,
         FinalCheck::HandOver => availability::stop_the_leader(cluster, plan).await,
         FinalCheck::Failover => failover::examine(cluster, plan, failover::Cause::Kill).await,
         FinalCheck::Priority => failover::examine(cluster, plan, failover::Cause::Priority).await,
         FinalCheck::SlowDisks => slow_disks::examine(cluster, plan).await,
         FinalCheck::DamagedLeader => damaged_leader::examine(cluster, plan).await,
         FinalCheck::RoutineRequests => routine_requests::examine(cluster, plan).await,
-        FinalCheck::Divergence => divergence::one_member_diverges(cluster, plan).await,
-        FinalCheck::Split => divergence::no_majority_agrees(cluster, plan).await,
+        FinalCheck::Divergence => divergence::check_one_member_diverges(cluster, plan).await,
+        FinalCheck::Split => divergence::check_no_majority_agrees(cluster, plan).await,
         FinalCheck::QuietApi => quiet::examine(cluster, plan).await,
         FinalCheck::Endpoint(check) => endpoint::examine(cluster, plan, check).await,
     }

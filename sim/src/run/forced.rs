@@ -34,7 +34,7 @@ use crate::{
     check::Exemption,
     clients::client::Client,
     cluster::{
-        contents::{Contents, demand, same},
+        contents::{Contents, ensure, ensure_equal},
         probe::Event,
         simulated::{DATA, End, SimCluster, name},
     },
@@ -75,7 +75,7 @@ pub(super) async fn force_new_cluster<H: Host>(cluster: &SimCluster<H>, plan: &P
     if !cluster.has(ScenarioOption::ForceNewCluster) {
         return;
     }
-    let Some(member) = choose(cluster, plan, &rng).await else { return };
+    let Some(member) = wait_and_pick_member(cluster, plan, &rng).await else { return };
     let Some(applied) = cluster.copy_of_tables(member) else { return };
     let new = cluster.beside();
     cluster.copy_member(member, *rng.pick(&[End::Kill, End::Power]), &new, COPY);
@@ -113,7 +113,7 @@ pub(super) async fn force_new_cluster<H: Host>(cluster: &SimCluster<H>, plan: &P
 
 /// Waits for a random time or member event in the fault phase, and returns a member to copy. Returns `None` if no
 /// member has undamaged data at that point.
-async fn choose<H: Host>(cluster: &SimCluster<H>, plan: &Plan, rng: &Rng) -> Option<Address> {
+async fn wait_and_pick_member<H: Host>(cluster: &SimCluster<H>, plan: &Plan, rng: &Rng) -> Option<Address> {
     let latest = rng.between(plan.calm_from / 2, plan.calm_from);
     cluster.until(rng.between(plan.calm_from / 8, latest)).await;
     let is_any = cluster.has(ScenarioOption::VariedFaults) && rng.chance(400_000);
@@ -228,7 +228,7 @@ impl<H: Host> Forced<'_, H> {
         if new.handle(COPY).is_some_and(|handle| handle.status().alarms.is_empty())
             && self.rng.chance(600_000)
         {
-            self.keeps_a_write(me, &expected.roster).await?;
+            self.check_write_survives(me, &expected.roster).await?;
         }
         Ok(())
     }
@@ -250,7 +250,7 @@ impl<H: Host> Forced<'_, H> {
     async fn call_until_ok(&self, call: impl Into<Call>) -> Result<Reply, Fault> {
         let call = call.into();
         loop {
-            demand(self.new.runs(COPY), || "it has stopped".into())?;
+            ensure(self.new.runs(COPY), || "it has stopped".into())?;
             if let Outcome::Ok(reply) = self.client.call(COPY, call.clone()).await {
                 return Ok(reply);
             }
@@ -265,13 +265,13 @@ impl<H: Host> Forced<'_, H> {
         self.new.exempt_from_starting(COPY);
         self.new.start(COPY);
         while self.new.runs(COPY) {
-            demand(self.new.handle(COPY).is_none(), || "it is no member, and starts".into())?;
+            ensure(self.new.handle(COPY).is_none(), || "it is no member, and starts".into())?;
             self.new.host.sleep(POLL_INTERVAL).await;
         }
         (self.count)("force-new-cluster: refused as no member");
         let words = self.new.last_words(COPY).unwrap_or_default();
-        demand(words.contains("is not a voting member"), || format!("it is no member, and says: {words}"))?;
-        demand(self.log(None)?.entries == before.entries, || "it refuses, and has changed its log".into())
+        ensure(words.contains("is not a voting member"), || format!("it is no member, and says: {words}"))?;
+        ensure(self.log(None)?.entries == before.entries, || "it refuses, and has changed its log".into())
     }
 
     /// Checks that the forced member `me` commits a write by itself, lists no other member, and rejects its former
@@ -280,10 +280,10 @@ impl<H: Host> Forced<'_, H> {
         // A deletion is accepted even if the old cluster's backend was full.
         self.call_until_ok(pb::DeleteRangeRequest { key: "nothing".into(), ..Default::default() }).await?;
         let listed = self.new.handle(COPY).map(|handle| handle.members()).unwrap_or_default();
-        same("members", &listed.iter().map(|member| member.id).collect(), &vec![me])?;
+        ensure_equal("members", &listed.iter().map(|member| member.id).collect(), &vec![me])?;
         let admitted =
             before.members().find(|other| other.id != me && !self.new.net.turns_away(COPY, other.id));
-        demand(admitted.is_none(), || format!("it would admit {admitted:?}"))
+        ensure(admitted.is_none(), || format!("it would admit {admitted:?}"))
     }
 
     /// Checks that the forced member's log, read from `start`, begins with the expected entries. If the original's
@@ -298,14 +298,14 @@ impl<H: Host> Forced<'_, H> {
         // start.
         let mut entries = self.log(Some(start))?.entries;
         let lost = expected.entries.iter().zip(0..).find(|(entry, at)| entries.get(*at) != Some(entry));
-        demand(lost.is_none(), || format!("its log has lost {lost:?}"))?;
+        ensure(lost.is_none(), || format!("its log has lost {lost:?}"))?;
 
         let Some(found) = self.new.copy_of_tables(COPY) else { return Ok(()) };
         let Some(tables) = applied else { return Ok(()) };
         let had = state::position(&tables)?.last.index;
         let applied_now = state::position(&found)?.last.index;
         let end = expected.entries.last().map_or(had, |last| last.index);
-        demand(had <= end, || format!("it had applied entry {had}, and its log ended at {end}"))?;
+        ensure(had <= end, || format!("it had applied entry {had}, and its log ended at {end}"))?;
 
         entries.retain(|entry| entry.index <= applied_now);
         let mut machine = Machine::open(tables.clone(), MachineOptions::default())?;
@@ -315,7 +315,7 @@ impl<H: Host> Forced<'_, H> {
 
     /// Writes to the forced member, and checks that the write survives a second forced start, growing into a cluster of
     /// two, or both.
-    async fn keeps_a_write(&self, me: NodeId, before: &Roster) -> Result<(), Fault> {
+    async fn check_write_survives(&self, me: NodeId, before: &Roster) -> Result<(), Fault> {
         let new = &self.new;
         let rng = &self.rng;
         let put = pb::PutRequest { key: "forced".into(), ..Default::default() };
@@ -336,7 +336,7 @@ impl<H: Host> Forced<'_, H> {
             new.set_forced(COPY, false);
             new.set_flags(COPY, new.knobs.flags());
             self.start().await;
-            self.grow(me).await?;
+            self.check_learner_catches_up(me).await?;
             (self.count)("force-new-cluster: grown again");
         }
         Ok(())
@@ -344,7 +344,7 @@ impl<H: Host> Forced<'_, H> {
 
     /// Adds a learner to the forced member, and checks that the learner catches up and that the earlier write is still
     /// there.
-    async fn grow(&self, NodeId(id): NodeId) -> Result<(), Fault> {
+    async fn check_learner_catches_up(&self, NodeId(id): NodeId) -> Result<(), Fault> {
         self.call_until_ok(pb::MemberUpdateRequest { id, peer_ur_ls: vec![peer_url(COPY)] }).await?;
         while self.new.handle(COPY).is_some_and(|handle| handle.members().len() < 2) {
             self.client
@@ -362,14 +362,14 @@ impl<H: Host> Forced<'_, H> {
             self.new.host.sleep(POLL_INTERVAL).await;
         }
         let listed = self.new.handle(JOINER).map(|handle| handle.members().len());
-        same("members of the one that joined", &listed, &Some(2))?;
+        ensure_equal("members of the one that joined", &listed, &Some(2))?;
         self.has_the_write().await
     }
 
     async fn has_the_write(&self) -> Result<(), Fault> {
         let found =
             self.call_until_ok(pb::RangeRequest { key: "forced".into(), ..Default::default() }).await?;
-        demand(matches!(found, Reply::Range(range) if range.count == 1), || {
+        ensure(matches!(found, Reply::Range(range) if range.count == 1), || {
             "it has lost an acknowledged write".into()
         })
     }

@@ -68,7 +68,7 @@ pub(super) fn needs_met<H: Host>(cluster: &SimCluster<H>, plan: &Plan) -> Vec<Ne
         (Need::Auth, settings.auth),
         (Need::StrictReconfig, settings.strict_reconfig_check),
         (Need::PreVote, settings.pre_vote),
-        (Need::Repair, cluster.integrity().repair),
+        (Need::Repair, cluster.integrity_options().repair),
         (Need::ExpiringTokens, settings.token_ttl > 0),
         (Need::Retention, settings.retention_ms > 0),
         (Need::LeaseCheckpoints, settings.has_frequent_lease_checkpoints()),

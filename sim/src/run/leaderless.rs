@@ -62,7 +62,7 @@ pub(super) async fn cut_off<H: Host>(
     let voters = cluster.voters();
     let began = cluster.host.now();
     let range = pb::RangeRequest { key: "alone".into(), ..Default::default() };
-    // This also gets a token, if one is needed.
+    // The client gets its token with this first call, if it needs one.
     client.call(member, range.clone()).await.reply()?;
     if voters.len() <= 1 || !voters.contains(&member) || handle.leader().borrow().is_none() {
         return None;
@@ -73,7 +73,7 @@ pub(super) async fn cut_off<H: Host>(
     let leaderless_max = handle.limits().leaderless_max.as_micros() as Micros;
     let cut = Cut { cluster, handle, member, began, outages: Mutex::default() };
     let observe = Opening::Observe(electionpb::LeaderRequest { name: "alone".into() });
-    let clients = [client.sending(WANTS_LEADER), client.clone()];
+    let clients = [client.with_metadata(WANTS_LEADER), client.clone()];
     let mut ends = Vec::new();
     for opening in [Opening::IdleWatch, Opening::IdleKeepAlive, observe] {
         for client in &clients {
@@ -171,7 +171,7 @@ impl<H: Host> Cut<'_, H> {
     async fn await_leader_state(&self, has_leader: bool, elections: Micros) -> bool {
         let knobs = &self.cluster.knobs;
         let mut leader = self.handle.leader().clone();
-        let timeout = self.cluster.host.sleep(elections * knobs.election() + 1_000_000);
+        let timeout = self.cluster.host.sleep(elections * knobs.election_timeout() + 1_000_000);
         tokio::select! {
             biased;
             _ = leader.wait_for(|leader| leader.is_some() == has_leader) => true,

@@ -101,13 +101,13 @@ pub(super) async fn transfer_to_lost_member<H: Host>(cluster: &SimCluster<H>, pl
     cluster.host.spawn(Process::SIMULATOR, Box::pin(transfer));
 
     let began = cluster.host.now();
-    let election = plan.knobs.election();
+    let election = plan.knobs.election_timeout();
     cluster.until(began + 2 * election).await;
     write_and_read(cluster, plan, &client, leader).await;
 }
 
 /// Returns the ids of the members for which a `MemberRemove` request has succeeded, according to the recorded history.
-fn removed<H: Host>(cluster: &SimCluster<H>) -> Vec<NodeId> {
+fn removed_members<H: Host>(cluster: &SimCluster<H>) -> Vec<NodeId> {
     cluster.record(|history| {
         let mut ids = Vec::new();
         for op in &history.ops {
@@ -176,7 +176,7 @@ pub(super) async fn disarm_corrupt_except<H: Host>(
 /// Checks that every live voter would reject every removed member. Such a member may come back at any time, so the
 /// record of its removal must survive restarts and snapshots.
 pub(super) fn check_removed_are_rejected<H: Host>(cluster: &SimCluster<H>) {
-    let removed = removed(cluster);
+    let removed = removed_members(cluster);
     for member in live_voters(cluster) {
         // A removed member goes on running for a second.
         if cluster.id(member).is_some_and(|id| removed.contains(&id)) {
@@ -211,7 +211,7 @@ pub(super) fn live_voters<H: Host>(cluster: &SimCluster<H>) -> Vec<Address> {
 }
 
 /// Checks that each live voter serves a write and a linearizable read.
-pub(super) async fn prove_alive<H: Host>(cluster: &SimCluster<H>, plan: &Plan) {
+pub(super) async fn check_voters_serve<H: Host>(cluster: &SimCluster<H>, plan: &Plan) {
     let client = Client::new(cluster.clone(), 900, CHECK_TIMEOUT).as_root();
     for member in live_voters(cluster) {
         write_and_read(cluster, plan, &client, member).await;

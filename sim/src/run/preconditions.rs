@@ -12,7 +12,7 @@ const POLL_INTERVAL: Micros = 250_000;
 
 /// Waits until no member relays its clients' requests. A member keeps relaying for a while after it has recovered, and
 /// the final checks need healthy members.
-pub(super) async fn relays_end<H: Host>(cluster: &SimCluster<H>) -> bool {
+pub(super) async fn wait_for_relays_to_end<H: Host>(cluster: &SimCluster<H>) -> bool {
     wait_while(cluster, "relay: outlasted the faults", || {
         cluster.living().into_iter().any(|member| cluster.net.has_relayed(member, cluster.host.now()))
     })
@@ -21,7 +21,7 @@ pub(super) async fn relays_end<H: Host>(cluster: &SimCluster<H>) -> bool {
 
 /// Waits until each running voter has applied what any of them has applied now. A check may leave a member behind, and
 /// the next one must not meet it while it installs a snapshot.
-pub(super) async fn voters_catch_up<H: Host>(cluster: &SimCluster<H>) -> bool {
+pub(super) async fn wait_for_voters_to_catch_up<H: Host>(cluster: &SimCluster<H>) -> bool {
     let Some(newest) = applied_indices(cluster).max() else { return true };
     wait_while(cluster, "final check: waits for a member that is behind", || {
         applied_indices(cluster).any(|applied| applied < newest)

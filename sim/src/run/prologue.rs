@@ -53,7 +53,7 @@ pub(super) fn start<H: Host>(setup: &Setup<'_, H>, nemesis: &Nemesis<H>, steps: 
             });
         }
     }
-    let writer = Client::new(cluster.clone(), PROLOGUE_CLIENTS + 99, cluster.knobs.election())
+    let writer = Client::new(cluster.clone(), PROLOGUE_CLIENTS + 99, cluster.knobs.election_timeout())
         .certified(true)
         .as_root();
     let runner = Runner {
@@ -68,7 +68,7 @@ pub(super) fn start<H: Host>(setup: &Setup<'_, H>, nemesis: &Nemesis<H>, steps: 
 
 /// Creates the client that sends the prologue's requests of the user with the number `user`.
 fn client_of_user<H: Host>(setup: &Setup<'_, H>, user: u8) -> Client<H> {
-    let timeout = 2 * setup.cluster.knobs.election();
+    let timeout = 2 * setup.cluster.knobs.election_timeout();
     let client = Client::new(setup.cluster.clone(), PROLOGUE_CLIENTS + u32::from(user), timeout)
         .knowing(setup.passwords.clone());
     client.become_user(Some(user_name(user)));
@@ -103,8 +103,8 @@ impl<H: Host> Runner<H> {
             }
             PrologueStep::Fault { fault, writes } => {
                 // The first burst goes to the old leader, which can't commit it if the fault has cut it off.
-                join(self.nemesis.carry_out(fault), self.write(writes)).await;
-                self.wait_until_settled(2 * self.cluster.knobs.election()).await;
+                join(self.nemesis.inject_fault(fault), self.write(writes)).await;
+                self.wait_until_settled(2 * self.cluster.knobs.election_timeout()).await;
             }
             PrologueStep::RollBack { writes } => {
                 self.nemesis.roll_back_after(self.write(writes)).await;
@@ -119,7 +119,7 @@ impl<H: Host> Runner<H> {
             let leader = match cluster.leader() {
                 Some(leader) if cluster.fault_phase_left() > 0 => leader,
                 _ => {
-                    cluster.host.sleep(cluster.knobs.election()).await;
+                    cluster.host.sleep(cluster.knobs.election_timeout()).await;
                     continue;
                 }
             };
@@ -149,7 +149,7 @@ impl<H: Host> Runner<H> {
             {
                 return;
             }
-            cluster.host.sleep(cluster.knobs.election() / 16).await;
+            cluster.host.sleep(cluster.knobs.election_timeout() / 16).await;
         }
     }
 

@@ -26,7 +26,7 @@ const POLL_INTERVAL: Micros = 371_000;
 pub(super) async fn examine<H: Host>(cluster: &SimCluster<H>) {
     cluster.let_clients_leave();
     for member in cluster.living() {
-        let Some(leaked) = never_released(cluster, member).await else {
+        let Some(leaked) = wait_for_release(cluster, member).await else {
             Exemption::NotAtRest.count();
             continue;
         };
@@ -40,15 +40,15 @@ pub(super) async fn examine<H: Host>(cluster: &SimCluster<H>) {
 
 /// Polls `member` for up to `RELEASED_WITHIN`, and returns the names and amounts of the resources that it held at every
 /// poll. Returns `None` if a poll fails.
-async fn never_released<H: Host>(
+async fn wait_for_release<H: Host>(
     cluster: &SimCluster<H>,
     member: Address,
 ) -> Option<Vec<(&'static str, usize)>> {
-    let mut held = held_by(cluster, member).await?;
+    let mut held = resources_held_by(cluster, member).await?;
     let until = cluster.host.now() + RELEASED_WITHIN;
     while !held.is_empty() && cluster.host.now() < until {
         cluster.host.sleep(POLL_INTERVAL).await;
-        let still_held = held_by(cluster, member).await?;
+        let still_held = resources_held_by(cluster, member).await?;
         held.retain(|(name, _)| still_held.iter().any(|(other, _)| other == name));
     }
     Some(held)
@@ -56,7 +56,10 @@ async fn never_released<H: Host>(
 
 /// Returns the name and amount of each resource that `member` currently holds. Returns `None` if the member is down,
 /// paused or without a leader, or if its node is locked.
-async fn held_by<H: Host>(cluster: &SimCluster<H>, member: Address) -> Option<Vec<(&'static str, usize)>> {
+async fn resources_held_by<H: Host>(
+    cluster: &SimCluster<H>,
+    member: Address,
+) -> Option<Vec<(&'static str, usize)>> {
     let (process, api) = cluster.api(member)?;
     let handle = cluster.handle(member).filter(|handle| handle.leader().borrow().is_some())?;
     // A learner goes on naming its old leader while the voters can elect none.

@@ -10,9 +10,9 @@ use futures_util::future::join_all;
 use kontiki::{error::Refusal, server::api::MemberApi as _, wire::etcdserverpb as pb};
 
 use super::{
-    availability::{leader_without_relays, leads},
+    availability::{current_leader_and_term, leader_without_relays},
     liveness::CHECK_TIMEOUT,
-    preconditions::relays_end,
+    preconditions::wait_for_relays_to_end,
 };
 use crate::{
     base::{
@@ -65,24 +65,24 @@ struct Operator<'a, H: Host> {
 
 impl<H: Host> Operator<'_, H> {
     async fn replace(&mut self, leader: Address) -> Option<()> {
-        self.settle().await?;
+        self.wait_until_healthy().await?;
         let learner = self.add_learner().await?;
         self.promote(learner).await?;
         self.voters.push(learner);
-        self.settle().await?;
+        self.wait_until_healthy().await?;
         // The burst may have made a slow member relay to the leader, and a relayed write fails with its target.
-        if !relays_end(self.cluster).await {
+        if !wait_for_relays_to_end(self.cluster).await {
             return None;
         }
         self.voters.retain(|voter| *voter != leader);
-        self.demand(self.voter(), pb::MemberRemoveRequest { id: self.cluster.id(leader)?.0 }).await?;
+        self.call_or_fail(self.voter(), pb::MemberRemoveRequest { id: self.cluster.id(leader)?.0 }).await?;
         // The leader transfers its leadership first, so that the cluster waits for no election timeout.
-        if leads(self.cluster).is_none_or(|(current, _)| current == leader) {
+        if current_leader_and_term(self.cluster).is_none_or(|(current, _)| current == leader) {
             self.cluster
                 .fail(format!("liveness/routine: member {leader} was removed before another one led"));
         }
         self.cluster.probe.count("leader replaced by routine requests");
-        self.demand(self.voter(), pb::PutRequest { key: "routine".into(), ..Default::default() }).await
+        self.call_or_fail(self.voter(), pb::PutRequest { key: "routine".into(), ..Default::default() }).await
     }
 
     fn voter(&self) -> Address {
@@ -90,13 +90,13 @@ impl<H: Host> Operator<'_, H> {
     }
 
     /// Sends `call` to `member`, and fails the run unless it succeeds. Returns `None` if it did not succeed.
-    async fn demand(&self, member: Address, call: impl Into<Call>) -> Option<()> {
-        self.attempt(member, call.into(), None).await.map(drop)
+    async fn call_or_fail(&self, member: Address, call: impl Into<Call>) -> Option<()> {
+        self.try_call(member, call.into(), None).await.map(drop)
     }
 
     /// Sends `call` to `member`. Returns `Some(true)` on success, and `Some(false)` for the error response `allowed`.
     /// Any other outcome returns `None` and fails the run, unless a snapshot explains a missing response.
-    async fn attempt(&self, member: Address, call: Call, allowed: Option<Refusal>) -> Option<bool> {
+    async fn try_call(&self, member: Address, call: Call, allowed: Option<Refusal>) -> Option<bool> {
         let cluster = self.cluster;
         let began = self.cluster.time();
         let outcome = self.client.call(member, call.clone()).await;
@@ -118,7 +118,7 @@ impl<H: Host> Operator<'_, H> {
 
     /// Waits until `--strict-reconfig-check` would count the voters as healthy. Then checks that they accept a burst of
     /// writes, and that each serves a linearizable member list and so knows all committed changes.
-    async fn settle(&self) -> Option<()> {
+    async fn wait_until_healthy(&self) -> Option<()> {
         if self.cluster.knobs.strict_reconfig_check {
             self.cluster.host.sleep(HEALTHY_AFTER).await;
         }
@@ -126,13 +126,13 @@ impl<H: Host> Operator<'_, H> {
         let mut puts = Vec::with_capacity(BURST);
         for number in 0..BURST {
             let put = pb::PutRequest { key: format!("routine{number}").into(), ..Default::default() };
-            puts.push(self.demand(self.voter(), put));
+            puts.push(self.call_or_fail(self.voter(), put));
         }
         let written = join_all(puts).await;
 
         let mut lists = Vec::with_capacity(self.voters.len());
         for voter in &self.voters {
-            lists.push(self.demand(*voter, pb::MemberListRequest { linearizable: true }));
+            lists.push(self.call_or_fail(*voter, pb::MemberListRequest { linearizable: true }));
         }
         let listed = join_all(lists).await;
 
@@ -147,8 +147,8 @@ impl<H: Host> Operator<'_, H> {
         let cluster = self.cluster;
         let address = self.cluster.free_address();
         let add = pb::MemberAddRequest { peer_ur_ls: vec![peer_url(address)], is_learner: true };
-        self.demand(self.voter(), add).await?;
-        self.settle().await?;
+        self.call_or_fail(self.voter(), add).await?;
+        self.wait_until_healthy().await?;
 
         // As `etcdctl member add` prints them. A member may be listed with more URLs than it listens on.
         let listed = cluster.handle(cluster.leader()?)?.members();
@@ -176,13 +176,13 @@ impl<H: Host> Operator<'_, H> {
                 cluster.fail(format!("liveness/routine: the new learner {learner} has not become a voter"));
                 return None;
             }
-            cluster.host.sleep(cluster.knobs.election() / 2).await;
+            cluster.host.sleep(cluster.knobs.election_timeout() / 2).await;
             let Some(id) = cluster.id(learner) else { continue };
             if is_promoted {
                 continue;
             }
             let promote = pb::MemberPromoteRequest { id: id.0 }.into();
-            is_promoted = self.attempt(self.voter(), promote, Some(Refusal::LearnerNotReady)).await?;
+            is_promoted = self.try_call(self.voter(), promote, Some(Refusal::LearnerNotReady)).await?;
         }
         Some(())
     }

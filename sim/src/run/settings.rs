@@ -28,7 +28,7 @@ pub(super) fn for_run<H: Host>(
     let mut calm_members = cluster.living();
     calm_members.retain(|member| cluster.id(*member).is_some() && !exempt.contains(member));
     let calm_nodes = calm_members.iter().filter_map(|member| cluster.id(*member)).map(|id| id.0).collect();
-    let election = plan.knobs.election();
+    let election = plan.knobs.election_timeout();
     // At worst, all leases that were ever granted expire at once, and are revoked batch by batch.
     let granted = cluster
         .record(|history| history.ops.iter().filter(|op| matches!(op.call, Call::LeaseGrant(_))).count());

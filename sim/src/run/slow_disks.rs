@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use kontiki::wire::etcdserverpb as pb;
 
 use super::{
-    availability::{is_steady, leads},
+    availability::{current_leader_and_term, is_steady},
     liveness::live_voters,
 };
 use crate::{
@@ -45,7 +45,7 @@ const ROUND_BYTES: usize = 512;
 /// again after the leader is killed. This must be the run's last step.
 pub(super) async fn examine<H: Host>(cluster: &SimCluster<H>, plan: &Plan) {
     let rng = Rng::of(plan.seed, "slow disks");
-    let election = plan.knobs.election();
+    let election = plan.knobs.election_timeout();
     // Without pre-vote, a member that times out aborts the election whose votes are still being synced.
     let slowest = if plan.knobs.pre_vote { 4 * election } else { election };
     let sync = rng.between(election / 4, slowest.min(SYNC_MAX));
@@ -96,20 +96,20 @@ struct SlowCluster<'a, H: Host> {
 
 impl<H: Host> SlowCluster<'_, H> {
     async fn examine(&self) -> Checked {
-        self.keeps_its_leader().await?;
-        self.serves().await?;
+        self.check_keeps_leader().await?;
+        self.check_serves().await?;
         self.lose_the_leader();
-        self.serves().await
+        self.check_serves().await
     }
 
     /// Checks that the leader and term don't change under load. One change is allowed if the leader has a slow disk and
     /// some voter does not; the new leader must then stay.
-    async fn keeps_its_leader(&self) -> Checked {
+    async fn check_keeps_leader(&self) -> Checked {
         let cluster = self.cluster;
         let all_slow = live_voters(cluster).iter().all(|voter| self.slow.contains(voter));
         for _ in 0..2 {
-            let before = leads(cluster);
-            self.load().await;
+            let before = current_leader_and_term(cluster);
+            self.apply_load().await;
             let Some((leader, term)) = before else { break };
             if !is_steady(&cluster.knobs) {
                 break;
@@ -119,7 +119,7 @@ impl<H: Host> SlowCluster<'_, H> {
             if must_stay {
                 judge::judged!("liveness/needless-election");
             }
-            let now = leads(cluster);
+            let now = current_leader_and_term(cluster);
             if now == before {
                 break;
             }
@@ -128,12 +128,12 @@ impl<H: Host> SlowCluster<'_, H> {
                     format!("member {leader} led in term {term}; none does better, yet now it is {now:?}");
                 return Err(Violation { rule: "liveness/needless-election", what });
             }
-            self.serves().await?;
+            self.check_serves().await?;
         }
         Ok(())
     }
 
-    async fn load(&self) {
+    async fn apply_load(&self) {
         let until = self.cluster.host.now() + LOAD_ROUNDS * self.round;
         let members = live_voters(self.cluster);
         join_all((0..3).map(|_| self.load_member(*self.rng.pick(&members), until))).await;
@@ -148,7 +148,7 @@ impl<H: Host> SlowCluster<'_, H> {
 
     /// Waits until some voter serves a write and a read. Returns a violation if that takes longer than
     /// `RECOVERY_ROUNDS` rounds plus the call timeout.
-    async fn serves(&self) -> Checked {
+    async fn check_serves(&self) -> Checked {
         judge::judged!("liveness/slow-disks");
         let began = self.cluster.host.now();
         let mut limit = RECOVERY_ROUNDS * self.round + CALL_TIMEOUT;

@@ -127,21 +127,21 @@ struct ApiClient<H: Host> {
 
 impl<H: Host> ApiClient<H> {
     async fn step(&self, step: Step) {
-        let Some(member) = self.member() else { return };
-        let client = self.client.sending(self.metadata());
+        let Some(member) = self.pick_member() else { return };
+        let client = self.client.with_metadata(self.metadata());
         match step {
             Step::Odd => drop(client.call(member, self.requests.odd(self.revision(member))).await),
             Step::Refused => client.call_unrecorded(member, self.requests.refused()).await,
             Step::Query => drop(client.call(member, self.requests.query(self.revision(member))).await),
             Step::Fill => drop(client.call(member, self.requests.fill()).await),
             Step::RangeStream => self.stream_a_range(&client, member).await,
-            Step::Backup => _ = back_up(&client, member, self.pause()).await,
-            Step::Idle => self.idle(&client, member).await,
+            Step::Backup => _ = back_up(&client, member, self.draw_pause()).await,
+            Step::Idle => self.open_idle_stream(&client, member).await,
         }
     }
 
     /// Picks a random member to call. Returns `None` once the fault phase has ended.
-    fn member(&self) -> Option<Address> {
+    fn pick_member(&self) -> Option<Address> {
         let member = self.cluster.anywhere(&self.rng)?;
         if self.cluster.host.now() >= self.until {
             return None;
@@ -164,7 +164,7 @@ impl<H: Host> ApiClient<H> {
     }
 
     /// Picks a random delay for a slow client to wait after each message of a stream. Half of the time it is zero.
-    fn pause(&self) -> Micros {
+    fn draw_pause(&self) -> Micros {
         if self.rng.chance(500_000) { 0 } else { self.rng.log_between(1_000, self.until / 8) }
     }
 

@@ -67,7 +67,7 @@ impl<H: Host> ApiClient<H> {
     /// phase ends. Several calls often run concurrently.
     async fn run_candidates(&self) {
         let rounds = self.rng.log_between(4, 16);
-        while let Some(member) = self.member() {
+        while let Some(member) = self.pick_member() {
             let mut calls = Vec::new();
             for _ in 0..self.rng.between(1, 4) {
                 let key = Bytes::from_static(self.rng.pick(&KEYS).as_bytes());
@@ -89,11 +89,11 @@ impl<H: Host> ApiClient<H> {
     /// closes. Returns the responses of each stream.
     async fn observe(&self, name: Bytes) -> Vec<Observed> {
         let mut all = Vec::new();
-        while let Some(member) = self.member() {
+        while let Some(member) = self.pick_member() {
             let mut observed =
                 Observed { name: name.clone(), start: self.cluster.time(), responses: Vec::new() };
-            let client = self.client.sending(self.metadata()).with_timeout(self.until / 2);
-            let pause = self.pause();
+            let client = self.client.with_metadata(self.metadata()).with_timeout(self.until / 2);
+            let pause = self.draw_pause();
             let read = async {
                 let opening = Opening::Observe(electionpb::LeaderRequest { name: name.clone() });
                 let mut stream = Incoming::open(&client, member, opening).await?;

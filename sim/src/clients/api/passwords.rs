@@ -26,7 +26,7 @@ const HASHED: &str = "hashed";
 const WITHOUT: &str = "passwordless";
 
 /// Returns the base64-encoded bcrypt hash of `password`, as a client sends it in `hashed_password`.
-fn hash(password: &str) -> String {
+fn bcrypt_hash(password: &str) -> String {
     STANDARD.encode(Bcrypt(4).hash(password, [7; 16]))
 }
 
@@ -36,7 +36,7 @@ fn add_passwordless_user(password: &str) -> pb::AuthUserAddRequest {
         name: WITHOUT.to_owned(),
         password: password.to_owned(),
         options: Some(authpb::UserAddOptions { no_password: true }),
-        hashed_password: hash("given"),
+        hashed_password: bcrypt_hash("given"),
     }
 }
 
@@ -65,13 +65,13 @@ impl<H: Host> ApiClient<H> {
     /// Sends the request `sent`, but records the equivalent request `recorded` in the history. Returns `None` unless
     /// the call succeeded.
     async fn change(&self, sent: impl Into<Call>, recorded: impl Into<Call>) -> Option<()> {
-        let member = self.member()?;
-        // This also gets a token, if one is needed.
+        let member = self.pick_member()?;
+        // The client gets its token with this first call, if it needs one.
         self.client.call(member, pb::AuthUserListRequest {}).await.reply()?;
 
         let pending = self.client.record_call(member, &recorded.into());
         let exchange = self.client.exchange(member, sent.into(), self.client.proof());
-        let response = self.client.within(exchange).await;
+        let response = self.client.await_or_time_out(exchange).await;
         self.client.record_response(pending, response).reply()?;
         Some(())
     }
@@ -79,7 +79,7 @@ impl<H: Host> ApiClient<H> {
     async fn log_in_as(&self, name: &str, password: &str) -> Option<Outcome> {
         let request = pb::AuthenticateRequest { name: name.to_owned(), password: password.to_owned() };
         let client = Client::new(self.cluster.clone(), NUMBER + 2, TIMEOUT);
-        Some(client.call_once(self.member()?, request.into()).await)
+        Some(client.call_once(self.pick_member()?, request.into()).await)
     }
 
     async fn add_without_password(&self) -> Option<()> {
@@ -107,7 +107,7 @@ impl<H: Host> ApiClient<H> {
     async fn add_with_hash(&self) -> Option<()> {
         // As in etcd, `hashed_password` is used only by a password change whose plain password is empty.
         let name = HASHED.to_owned();
-        let ignored = hash("ignored");
+        let ignored = bcrypt_hash("ignored");
         let last = Passwords::first(HASHED);
         let options = if self.rng.chance(500_000) { Some(authpb::UserAddOptions::default()) } else { None };
         let add = pb::AuthUserAddRequest {
@@ -120,7 +120,7 @@ impl<H: Host> ApiClient<H> {
         self.log_in_as(HASHED, self.rng.pick::<&str>(&["plain", "ignored"])).await?;
 
         let sent = if self.rng.chance(700_000) {
-            change_password("", hash(&last))
+            change_password("", bcrypt_hash(&last))
         } else {
             change_password(&last, ignored)
         };
@@ -133,7 +133,7 @@ impl<H: Host> ApiClient<H> {
     /// history, so the authorization oracle does not see them.
     async fn check_forbidden(&self) -> Option<()> {
         let client = Client::new(self.cluster.clone(), NUMBER + 1, TIMEOUT);
-        let member = self.member()?;
+        let member = self.pick_member()?;
         client.become_user(Some(HASHED.to_owned()));
         if !client.log_in(member).await {
             return None;

@@ -31,7 +31,7 @@ fn op(request: Request) -> pb::RequestOp {
 }
 
 /// Builds a transaction without comparisons, which always executes `success`.
-fn unconditional(success: Vec<pb::RequestOp>) -> pb::TxnRequest {
+fn unconditional_txn(success: Vec<pb::RequestOp>) -> pb::TxnRequest {
     pb::TxnRequest { success, ..Default::default() }
 }
 
@@ -72,12 +72,12 @@ impl Requests {
     }
 
     /// Returns a random number that is either close to `now` or a boundary value: 1, -1, `i64::MIN` or `i64::MAX`.
-    fn near(&self, now: i64) -> i64 {
+    fn draw_near(&self, now: i64) -> i64 {
         *self.rng.pick(&[now, now, now - 1, now - 3, now + 1, 1, -1, i64::MIN, i64::MAX])
     }
 
     /// Returns a random value of a protobuf enum that has `known` variants. Rarely, the value is invalid.
-    fn variant(&self, known: u64) -> i32 {
+    fn draw_enum_value(&self, known: u64) -> i32 {
         if self.rarely() { *self.rng.pick(&[known as i32, 99, -1]) } else { self.rng.below(known) as i32 }
     }
 
@@ -86,15 +86,15 @@ impl Requests {
     pub fn range(&self, now: i64, special: u32) -> pb::RangeRequest {
         let rng = &self.rng;
         let (key, range_end) = self.span();
-        let random_bound = || if rng.chance(special) { self.near(now) } else { 0 };
+        let random_bound = || if rng.chance(special) { self.draw_near(now) } else { 0 };
         let sorted = rng.chance(2 * special);
         pb::RangeRequest {
             key,
             range_end,
             limit: *rng.pick(&[0, 0, 0, 1, 2, 3, 7, -1, i64::MIN, i64::MAX]),
-            revision: if self.sometimes() { self.near(now) } else { 0 },
-            sort_order: if sorted { self.variant(3) } else { rng.below(2) as i32 },
-            sort_target: if sorted { self.variant(5) } else { 0 },
+            revision: if self.sometimes() { self.draw_near(now) } else { 0 },
+            sort_order: if sorted { self.draw_enum_value(3) } else { rng.below(2) as i32 },
+            sort_target: if sorted { self.draw_enum_value(5) } else { 0 },
             serializable: rng.chance(400_000),
             keys_only: self.sometimes(),
             count_only: rng.chance(100_000),
@@ -127,17 +127,17 @@ impl Requests {
     /// Generates a transaction's comparison, whose operand may be missing or may not match the comparison's target.
     fn compare(&self, now: i64) -> pb::Compare {
         let (key, range_end) = self.span();
-        let target = self.variant(5);
+        let target = self.draw_enum_value(5);
         let operand_kind = if self.sometimes() { self.rng.below(6) as i32 } else { target };
         let target_union = match operand_kind {
-            0 => Some(TargetUnion::Version(self.near(2))),
-            1 => Some(TargetUnion::CreateRevision(self.near(now))),
-            2 => Some(TargetUnion::ModRevision(self.near(now))),
+            0 => Some(TargetUnion::Version(self.draw_near(2))),
+            1 => Some(TargetUnion::CreateRevision(self.draw_near(now))),
+            2 => Some(TargetUnion::ModRevision(self.draw_near(now))),
             3 => Some(TargetUnion::Value((*self.rng.pick(&["", "api", "api 8"])).into())),
-            4 => Some(TargetUnion::Lease(self.near(0))),
+            4 => Some(TargetUnion::Lease(self.draw_near(0))),
             _ => None,
         };
-        pb::Compare { result: self.variant(4), target, key, range_end, target_union }
+        pb::Compare { result: self.draw_enum_value(4), target, key, range_end, target_union }
     }
 
     fn txn(&self, now: i64, depth: u32) -> pb::TxnRequest {
@@ -164,7 +164,7 @@ impl Requests {
     }
 
     /// Generates a read-only transaction. Often all its ranges are serializable, so that it needs no read index.
-    fn reads(&self, now: i64) -> pb::TxnRequest {
+    fn read_only_txn(&self, now: i64) -> pb::TxnRequest {
         let serializable = self.rng.chance(600_000);
         let compare = (0..self.rng.below(3)).map(|_| self.compare(now)).collect();
         let success = self.read_ops(now, serializable);
@@ -191,13 +191,13 @@ impl Requests {
         match self.rng.below(3) {
             0 => pb::TxnRequest { compare: vec![compare; length], ..Default::default() },
             1 => pb::TxnRequest { failure: ops, ..Default::default() },
-            _ => unconditional(ops),
+            _ => unconditional_txn(ops),
         }
     }
 
     /// Generates a transaction with the maximum allowed number of operations, or one more. Some of the operations may
     /// be in a nested transaction.
-    fn long(&self) -> pb::TxnRequest {
+    fn long_txn(&self) -> pb::TxnRequest {
         let total = Settings::default().txn_ops_max + self.rng.below(2) as usize;
         let inner = self.rng.below(2) as usize * self.rng.between(1, 100) as usize;
         let mut outer = self.txn_of_length(total - inner);
@@ -217,15 +217,15 @@ impl Requests {
             6..9 => self.put().into(),
             9..11 => self.delete().into(),
             11..21 => self.txn(now, 0).into(),
-            21..24 => self.long().into(),
+            21..24 => self.long_txn().into(),
             24 if self.request_bytes_max <= STORED_BYTES_MAX => {
-                self.sized(self.request_bytes_max - 200).into()
+                self.sized_put(self.request_bytes_max - 200).into()
             }
-            _ => self.reads(now).into(),
+            _ => self.read_only_txn(now).into(),
         }
     }
 
-    fn sized(&self, bytes: usize) -> pb::PutRequest {
+    fn sized_put(&self, bytes: usize) -> pb::PutRequest {
         let mut value = self.value().to_vec();
         value.resize(bytes, 0);
         pb::PutRequest { key: key(0), value: value.into(), ..Default::default() }
@@ -241,7 +241,7 @@ impl Requests {
                 puts.push(op(Request::RequestPut(put)));
             }
         }
-        unconditional(puts)
+        unconditional_txn(puts)
     }
 
     /// Generates an alarm request for an unknown member, with one of the first `kinds` alarm types.
@@ -255,7 +255,9 @@ impl Requests {
         match self.rng.below(12) {
             0..3 => pb::StatusRequest {}.into(),
             3 => pb::HashRequest {}.into(),
-            4 | 5 => pb::HashKvRequest { revision: if self.sometimes() { 0 } else { self.near(now) } }.into(),
+            4 | 5 => {
+                pb::HashKvRequest { revision: if self.sometimes() { 0 } else { self.draw_near(now) } }.into()
+            }
             6 => self.alarm(AlarmAction::Get, 3),
             7 => self.alarm(AlarmAction::Deactivate, 3),
             8 => self.alarm(AlarmAction::Activate, 1),
@@ -269,8 +271,9 @@ impl Requests {
         let id = STRANGER;
 
         match rng.below(22) {
-            0 => self.sized(self.request_bytes_max).into(),
-            1 => unconditional(vec![op(Request::RequestPut(self.sized(self.request_bytes_max)))]).into(),
+            0 => self.sized_put(self.request_bytes_max).into(),
+            1 => unconditional_txn(vec![op(Request::RequestPut(self.sized_put(self.request_bytes_max)))])
+                .into(),
             2 => {
                 pb::CompactionRequest { revision: *rng.pick(&[-1, -2, i64::MIN]), physical: self.sometimes() }
                     .into()
@@ -319,7 +322,7 @@ impl Requests {
             _ => {
                 let version =
                     *rng.pick(&["3.4", "3.4.0", "3.5", "3.3", "3.6.0", "2.4", "", "3", "v3.4", "3.4.0.1"]);
-                pb::DowngradeRequest { action: self.variant(3), version: version.to_owned() }.into()
+                pb::DowngradeRequest { action: self.draw_enum_value(3), version: version.to_owned() }.into()
             }
         }
     }

@@ -59,7 +59,7 @@ impl<H: Host> Incoming<H> {
         // Read the credentials at the time of sending, since the client may log in while the request is in flight.
         let cluster = &client.cluster;
         let proof = client.proof();
-        let (process, api) = client.within(client.reach(member)).await?.ok()?;
+        let (process, api) = client.await_or_time_out(client.travel_to_member(member)).await?.ok()?;
         let call = if let Opening::RangeStream(range) = &opening { Some(range.clone().into()) } else { None };
         let visit = Visit::begin(cluster, member, call.as_ref(), client.wants_leader());
         let (sender, parts) = mpsc::channel(1);
@@ -103,7 +103,7 @@ impl<H: Host> Incoming<H> {
             client.travel(self.member, CLIENTS).await;
             part
         };
-        client.within(next).await
+        client.await_or_time_out(next).await
     }
 
     /// Returns the member's state at the opening of the stream and now, for the API oracle. Returns `None` if the
@@ -170,7 +170,7 @@ impl<H: Host> ApiClient<H> {
         stream: &mut Incoming<H>,
         request: &pb::RangeRequest,
     ) -> Option<Result<pb::RangeResponse, Status>> {
-        let pause = self.pause();
+        let pause = self.draw_pause();
         let mut parts = Vec::new();
         let disturbed = self.rng.chance(400_000);
         // A reader that stalls forever must not block compactions.
@@ -188,7 +188,7 @@ impl<H: Host> ApiClient<H> {
                 if Exemption::StalledReader.applies(is_memory_small()) {
                     self.cluster.host.sleep(EVICTED_AFTER).await;
                 } else {
-                    self.cluster.until_clients_leave().await;
+                    self.cluster.wait_until_clients_leave().await;
                 }
                 return None;
             }
@@ -224,7 +224,7 @@ impl<H: Host> ApiClient<H> {
     }
 
     /// Opens a watch or keep-alive stream, sends no request on it, and checks that it delivers nothing but an error.
-    pub(super) async fn idle(&self, client: &Client<H>, member: Address) {
+    pub(super) async fn open_idle_stream(&self, client: &Client<H>, member: Address) {
         let opening = self.rng.pick(&[Opening::IdleWatch, Opening::IdleKeepAlive]).clone();
         let Some(mut stream) = Incoming::open(client, member, opening).await else { return };
         judge::judged!("api/idle");

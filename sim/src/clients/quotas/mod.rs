@@ -92,7 +92,7 @@ impl<H: Host> Quotas<H> {
     }
 
     /// Returns quota limits that randomly contain the key limit, the byte limit, or both.
-    fn limits(&self, keys: u64, bytes: u64) -> QuotaLimits {
+    fn draw_limits(&self, keys: u64, bytes: u64) -> QuotaLimits {
         *self.rng.pick(&[[Some(keys), None], [None, Some(bytes)], [Some(keys), Some(bytes)]])
     }
 
@@ -111,17 +111,17 @@ impl<H: Host> Quotas<H> {
         let (prefix, least) = *rng.pick(&[(tight_prefix, 0), (loose_prefix, 1 << 40)]);
         let keys = least + rng.log_between(1, 100) - 1;
         let bytes = least + rng.log_between(50, 200_000);
-        let limits = self.limits(keys, bytes);
+        let limits = self.draw_limits(keys, bytes);
 
         // Limits are never reused, so a quota that is equal before and after a backup was in force throughout it.
         let is_repeated = lock(&self.record).changes.iter().any(|change| change.limits == limits);
         let removes = is_repeated || rng.chance(300_000);
-        self.change(prefix, if removes { NO_LIMITS } else { limits }).await;
+        self.set_quota(prefix, if removes { NO_LIMITS } else { limits }).await;
     }
 
     /// Sets the quota of `prefix` through a random member, and records the change for the oracles. Returns `None`
     /// unless the change is acknowledged.
-    async fn change(&self, prefix: &'static str, limits: QuotaLimits) -> Option<()> {
+    async fn set_quota(&self, prefix: &'static str, limits: QuotaLimits) -> Option<()> {
         let cluster = &self.cluster;
         let member = self.cluster.anywhere(&self.rng)?;
         let mut number = 0;
@@ -148,8 +148,8 @@ impl<H: Host> Quotas<H> {
     async fn fill(&self) {
         let keys = self.rng.log_between(2, 100);
         let burst = self.rng.between(2, 24);
-        let limits = self.limits(keys, keys * 70);
-        while self.change(STEADY, limits).await.is_none() && self.cluster.host.now() < self.calm_from {
+        let limits = self.draw_limits(keys, keys * 70);
+        while self.set_quota(STEADY, limits).await.is_none() && self.cluster.host.now() < self.calm_from {
             self.cluster.host.sleep(self.calm_from / 32).await;
         }
         let rounds = 2 + 2 * keys / burst;
@@ -203,7 +203,7 @@ impl<H: Host> Quotas<H> {
             cluster.probe.count("quota: write refused that came before the quota was replayed");
         }
         outcome.reply()?;
-        lock(&self.record).settle(cluster, |sent| *sent == key);
+        lock(&self.record).resolve_puts_in_flight(cluster, |sent| *sent == key);
         Some(())
     }
 }

@@ -79,7 +79,11 @@ pub(super) struct Record {
 
 impl Record {
     /// Counts the puts in flight that `is_applied` selects as admitted, and forgets those whose process has ended.
-    pub fn settle<H: Host>(&mut self, cluster: &SimCluster<H>, is_applied: impl Fn(&Bytes) -> bool) {
+    pub fn resolve_puts_in_flight<H: Host>(
+        &mut self,
+        cluster: &SimCluster<H>,
+        is_applied: impl Fn(&Bytes) -> bool,
+    ) {
         self.in_flight.retain(|_, (member, process)| cluster.process(*member) == Some(*process));
         let applied = self.in_flight.extract_if(.., |key, _| is_applied(key));
         self.admitted.extend(applied.map(|(key, _)| key));
@@ -87,7 +91,7 @@ impl Record {
 
     /// Returns all limits that `prefix` may have at some time up to `end`. `has_seen` selects the acknowledged changes
     /// that must already be visible, which rules out the limits that they replaced.
-    fn possible(
+    fn possible_limits(
         &self,
         prefix: &str,
         end: Micros,
@@ -115,13 +119,13 @@ impl Record {
 
     /// Returns whether the quota error `message` names a limit that may have been in force during `op`, for a prefix
     /// that covers one of its puts.
-    fn explains(&self, op: &Op, message: &str) -> bool {
+    fn is_explained_by_limit(&self, op: &Op, message: &str) -> bool {
         let puts = Writes::of(&op.call).puts;
         let end = op.end.unwrap_or(op.start).0;
         for prefix in TIGHT.into_iter().chain([STEADY]) {
             let names_prefix = message.starts_with(&format!("{} {prefix:?} ", OVER_QUOTA.1));
             let covers_a_put = puts.iter().any(|(key, _)| key.starts_with(prefix.as_bytes()));
-            let possible = self.possible(prefix, end, |done| done.at < op.start.0);
+            let possible = self.possible_limits(prefix, end, |done| done.at < op.start.0);
             if names_prefix
                 && covers_a_put
                 && possible.into_iter().any(|limits| names_a_limit(message, limits))
@@ -172,7 +176,7 @@ fn use_by_key(tables: &MemBackend, tombstones_after: &[u8]) -> Result<BTreeMap<B
 }
 
 /// Adds up the usage of the keys that `counts` selects, as `[keys, bytes]`.
-fn sum(keys: &BTreeMap<Bytes, [u64; 2]>, counts: impl Fn(&Bytes) -> bool) -> [u64; 2] {
+fn total_usage(keys: &BTreeMap<Bytes, [u64; 2]>, counts: impl Fn(&Bytes) -> bool) -> [u64; 2] {
     let mut total_keys = 0;
     let mut total_bytes = 0;
     for (key, [used_keys, used_bytes]) in keys {
@@ -219,7 +223,9 @@ impl<H: Host> Quotas<H> {
         for (op, code, message) in refused {
             judge::judged!("quota/refusal");
             self.cluster.probe.count("quota: write refused");
-            if code != Code::ResourceExhausted as i32 || !lock(&self.record).explains(&op, &message) {
+            if code != Code::ResourceExhausted as i32
+                || !lock(&self.record).is_explained_by_limit(&op, &message)
+            {
                 self.cluster
                     .fail(format!("quota/refusal at {}: call {}: code {code}, {message}", op.start, op.id));
             }
@@ -243,7 +249,7 @@ impl<H: Host> Quotas<H> {
 
         for prefix in TIGHT.into_iter().chain(LOOSE).chain([STEADY]) {
             let found = stored.get(prefix.as_bytes()).copied().unwrap_or(NO_LIMITS);
-            let possible = record.possible(prefix, now, |done| done.index <= index);
+            let possible = record.possible_limits(prefix, now, |done| done.index <= index);
             if !possible.contains(&NO_LIMITS) {
                 judge::judged!("quota/kept");
             }
@@ -255,9 +261,9 @@ impl<H: Host> Quotas<H> {
         let Some(compacted) = finished_compaction(&tables) else { return Ok(()) };
         let keys = use_by_key(&tables, &compacted)?;
         let members = cluster.addresses().len() as u64;
-        record.settle(cluster, |key| keys.contains_key(key));
+        record.resolve_puts_in_flight(cluster, |key| keys.contains_key(key));
         // Deletions are never rejected, so tombstones don't count here.
-        let admitted = sum(&use_by_key(&tables, &[u8::MAX])?, |key| record.admitted.contains(key));
+        let admitted = total_usage(&use_by_key(&tables, &[u8::MAX])?, |key| record.admitted.contains(key));
         // A member's share of a quota depends on the number of voters that it knows.
         let parts = if self.changes_members { 1 } else { 2 * members - 1 };
         let limits = stored.get(STEADY.as_bytes()).copied().unwrap_or(NO_LIMITS);
@@ -282,7 +288,7 @@ impl<H: Host> Quotas<H> {
         let found = internals::quotas(&handle);
         let mut expected = Vec::new();
         for (prefix, limits) in &stored {
-            let used = sum(&keys, |key| key.starts_with(prefix));
+            let used = total_usage(&keys, |key| key.starts_with(prefix));
             expected.push((prefix.clone(), *limits, used));
         }
         if !expected.is_empty() {

@@ -199,12 +199,12 @@ impl<H: Host> Sweeps<H> {
     fn client_with(&self, credentials: Credentials) -> Client<H> {
         let client = self.new_client();
         let login = match credentials {
-            Credentials::Certificate(user) => return client.showing(Some(user), None),
+            Credentials::Certificate(user) => return client.with_credentials(Some(user), None),
             Credentials::Token(login) => *login,
         };
         let Call::Authenticate(request) = &login.call else { return client };
         let Some(Reply::Authenticate(reply)) = login.outcome.reply() else { return client };
-        let client = client.showing(Some(request.name.clone()), Some(reply.token.clone()));
+        let client = client.with_credentials(Some(request.name.clone()), Some(reply.token.clone()));
         // The oracles identify a client's token by its last login.
         self.cluster.record(|history| {
             history.ops.push(Op { id: history.ops.len() as u64, client: client.number, user: None, ..login });

@@ -289,13 +289,13 @@ fn timeline_of(name: &str) -> Option<TimelineId> {
     name.split('/').next()?.parse().ok()
 }
 
-fn at_once<T>(call: Call<'_, T>) -> io::Result<T> {
+fn expect_ready<T>(call: Call<'_, T>) -> io::Result<T> {
     futures_util::FutureExt::now_or_never(call).expect("a store in memory answers at once")
 }
 
 impl<H: Host> Access<H> {
     /// If an outage of the kind `kind` currently affects this member, returns the time at which it ends.
-    fn has(&self, kind: OutageKind) -> Option<Micros> {
+    fn outage_end(&self, kind: OutageKind) -> Option<Micros> {
         let now = self.bucket.host.now();
         for outage in &lock(&self.bucket.faults).outages {
             let affects_member = outage.member.is_none_or(|member| member == self.member);
@@ -306,20 +306,20 @@ impl<H: Host> Access<H> {
         None
     }
 
-    fn strikes(&self, kind: OutageKind) -> bool {
-        self.has(kind).is_some() && self.bucket.rng.chance(300_000)
+    fn draws_outage_failure(&self, kind: OutageKind) -> bool {
+        self.outage_end(kind).is_some() && self.bucket.rng.chance(300_000)
     }
 
     /// Draws the time at which a request or response that is sent now arrives, allowing for a slow or hanging store.
-    fn arrival(&self) -> Micros {
+    fn draw_arrival_time(&self) -> Micros {
         let Bucket { host, rng, .. } = &self.bucket;
         let usual = host.now() + rng.between(USUAL_LATENCY.0, USUAL_LATENCY.1);
         let mut arrival = usual;
-        if let Some(outage_end) = self.has(OutageKind::Slow) {
+        if let Some(outage_end) = self.outage_end(OutageKind::Slow) {
             let delayed = usual + rng.log_between(50_000, 8_000_000);
             arrival = arrival.max(delayed.min(outage_end));
         }
-        if let Some(outage_end) = self.has(OutageKind::Silent) {
+        if let Some(outage_end) = self.outage_end(OutageKind::Silent) {
             arrival = arrival.max(outage_end);
         }
         arrival
@@ -335,20 +335,20 @@ impl<H: Host> Access<H> {
             let host = this.bucket.host.clone();
             let store = this.clone();
             // A timer serves the call, so that it takes effect even if this future is dropped.
-            host.at(this.arrival(), Box::new(move || drop(reply.send(store.serve(act)))));
+            host.at(this.draw_arrival_time(), Box::new(move || drop(reply.send(store.serve(act)))));
             let result = replied.await.unwrap_or_else(|_| Err(io::ErrorKind::ConnectionAborted.into()));
-            host.sleep_until(this.arrival()).await;
+            host.sleep_until(this.draw_arrival_time()).await;
             result
         })
     }
 
     fn serve<T>(&self, act: impl FnOnce(&Self) -> io::Result<T>) -> io::Result<T> {
-        if self.has(OutageKind::Away).is_some() || self.strikes(OutageKind::Flaky) {
+        if self.outage_end(OutageKind::Away).is_some() || self.draws_outage_failure(OutageKind::Flaky) {
             self.bucket.probe.count("archive: call refused");
             return Err(io::ErrorKind::ConnectionRefused.into());
         }
         let result = act(self);
-        if self.strikes(OutageKind::Flaky) {
+        if self.draws_outage_failure(OutageKind::Flaky) {
             self.bucket.probe.count("archive: answer lost");
             return Err(io::ErrorKind::ConnectionReset.into());
         }
@@ -357,7 +357,7 @@ impl<H: Host> Access<H> {
 
     /// Traces that an object is about to be added or removed, and records a violation if its timeline belongs to
     /// another cluster.
-    fn change(&self, verb: &'static str, name: &str) {
+    fn record_change(&self, verb: &'static str, name: &str) {
         let bucket = &self.bucket;
         let member = self.member;
         let cluster = self.bucket.cluster;
@@ -386,15 +386,15 @@ impl<H: Host> Access<H> {
         let bucket = &self.bucket;
         let capacity = lock(&bucket.faults).capacity;
         let overflows = capacity.is_some_and(|capacity| bucket.used_bytes() + bytes.len() > capacity);
-        if overflows || self.has(OutageKind::Full).is_some() {
+        if overflows || self.outage_end(OutageKind::Full).is_some() {
             bucket.probe.count("archive: store full");
             return Err(io::ErrorKind::StorageFull.into());
         }
         if bucket.objects.objects().contains_key(&name) {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
-        let damaged = !bytes.is_empty() && self.strikes(OutageKind::Damages);
-        self.change(if damaged { "wrote, damaged," } else { "wrote" }, &name);
+        let damaged = !bytes.is_empty() && self.draws_outage_failure(OutageKind::Damages);
+        self.record_change(if damaged { "wrote, damaged," } else { "wrote" }, &name);
         let mut notes = bucket.notes();
         if damaged {
             bucket.probe.count("archive: object damaged");
@@ -412,7 +412,7 @@ impl<H: Host> Access<H> {
 
     /// Returns what a read of the object `name` yields: its `bytes`, or once for each object a damaged copy.
     fn maybe_garble(&self, name: String, bytes: Bytes) -> Bytes {
-        if bytes.is_empty() || !self.strikes(OutageKind::Garbles) {
+        if bytes.is_empty() || !self.draws_outage_failure(OutageKind::Garbles) {
             return bytes;
         }
         let is_first_time = self.bucket.notes().garbled.insert(name);
@@ -429,7 +429,7 @@ impl<H: Host> ArchiveStore for Access<H> {
         let dir = dir.to_owned();
         let after = after.to_owned();
         let listing = self.call(move |this| {
-            let listed = at_once(this.bucket.objects.list(&dir, &after, limit))?;
+            let listed = expect_ready(this.bucket.objects.list(&dir, &after, limit))?;
             if listed.iter().any(|listed| listed.name.contains("/deltas/")) {
                 this.bucket.record(|record| record.seen.insert((this.member, timeline_of(&dir))));
             }
@@ -447,7 +447,7 @@ impl<H: Host> ArchiveStore for Access<H> {
     fn get<'a>(&'a self, name: &'a str) -> Call<'a, Bytes> {
         let name = name.to_owned();
         self.call(move |this| {
-            let bytes = at_once(this.bucket.objects.get(&name))?;
+            let bytes = expect_ready(this.bucket.objects.get(&name))?;
             Ok(this.maybe_garble(name, bytes))
         })
     }
@@ -455,7 +455,7 @@ impl<H: Host> ArchiveStore for Access<H> {
     fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> Call<'a, Bytes> {
         let name = name.to_owned();
         self.call(move |this| {
-            let bytes = at_once(this.bucket.objects.get_range(&name, range))?;
+            let bytes = expect_ready(this.bucket.objects.get_range(&name, range))?;
             Ok(this.maybe_garble(name, bytes))
         })
     }
@@ -486,7 +486,7 @@ impl<H: Host> ArchiveStore for Access<H> {
         let name = name.to_owned();
         self.call(move |this| {
             if this.bucket.objects.objects().remove(&name).is_some() {
-                this.change("removed", &name);
+                this.record_change("removed", &name);
                 let mut notes = this.bucket.notes();
                 notes.removals += 1;
                 let damaged = notes.damaged.remove(&name);

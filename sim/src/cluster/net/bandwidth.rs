@@ -70,7 +70,7 @@ impl<H: Host> Net<H> {
     }
 
     /// Delivers a Raft message to a member whose bandwidth is limited, after the time that its transmission takes.
-    pub(super) fn carry_narrowly(
+    pub(super) fn deliver_with_limited_bandwidth(
         &self,
         from: Address,
         to: Address,

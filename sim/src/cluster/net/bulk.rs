@@ -38,7 +38,7 @@ pub(super) struct Transfer {
 
 impl Transfer {
     /// Returns the time that transmitting the snapshot's body takes, without the link's latency.
-    fn span(&self) -> Micros {
+    fn transmission_time(&self) -> Micros {
         self.body.len() as u64 / BYTES_PER_MICRO
     }
 
@@ -68,34 +68,34 @@ impl<H: Host> Net<H> {
         let transfer = Transfer { from, to, number, message, body: body.unwrap_or_default().into(), lost };
         if !lost {
             let again = transfer.clone();
-            self.echo(link, move |net| _ = net.receive_snapshot(&again));
+            self.maybe_duplicate(link, move |net| _ = net.receive_snapshot(&again));
         }
         // A duplicate stands for a snapshot that its sender believed lost and sent again.
         if !lost && self.rng.chance(link.twice) {
             let net = self.clone();
             let sent = self.host.now();
             let again = transfer.clone();
-            let at = sent + self.delay(link) + transfer.span();
+            let at = sent + self.delay(link) + transfer.transmission_time();
             let arrive = move || {
                 if !net.lock().has_lost(from, to, sent) {
                     net.receive_snapshot(&again);
                 }
             };
-            self.arrive(sent, at, Box::new(arrive));
+            self.schedule_arrival(sent, at, Box::new(arrive));
         }
         if link.held && link.bulk && !lost {
-            self.lock().held.entry((from, to)).or_default().push(Held::Bulk(transfer));
+            self.lock().withheld.entry((from, to)).or_default().push(Held::Bulk(transfer));
         } else {
-            self.carry_bulk(transfer, delay);
+            self.deliver_snapshot(transfer, delay);
         }
     }
 
     /// Delivers a snapshot after `delay` plus its transmission time, unless it is lost, and reports success or failure
     /// to the sender.
-    pub(super) fn carry_bulk(&self, transfer: Transfer, delay: Micros) {
+    pub(super) fn deliver_snapshot(&self, transfer: Transfer, delay: Micros) {
         let net = self.clone();
         let sent = self.host.now();
-        let at = sent + delay + transfer.span();
+        let at = sent + delay + transfer.transmission_time();
         let arrive = move || {
             let Transfer { from, to, number, .. } = transfer;
             let lost = transfer.lost || net.lock().has_lost(from, to, sent);
@@ -110,7 +110,7 @@ impl<H: Host> Net<H> {
             let ok = taken && !back.cut && !net.rng.chance(back.loss);
             net.notify(from, PeerEvent::SnapshotSent { to: transfer.message.to, ok });
         };
-        self.arrive(sent, at, Box::new(arrive));
+        self.schedule_arrival(sent, at, Box::new(arrive));
     }
 
     /// Writes a snapshot's body durably to the receiver's disk, and notifies the receiver. Returns `false` if the

@@ -34,7 +34,10 @@ impl<H: Host> Net<H> {
         }
         for (address, port) in urls.iter().filter_map(|url| parse_peer_url(url)) {
             self.travel(self.delay(self.link(from, address))).await;
-            if self.link(from, address).cut || self.link(address, from).cut || !self.listens(address, port) {
+            if self.link(from, address).cut
+                || self.link(address, from).cut
+                || !self.is_listening(address, port)
+            {
                 continue;
             }
             let served = self.lock().endpoints.get(&address).and_then(|endpoint| endpoint.served.clone());
@@ -99,7 +102,7 @@ impl<H: Host> Net<H> {
 
     fn listener(&self, urls: &[String]) -> Option<Address> {
         let (to, port) = urls.iter().find_map(|url| parse_peer_url(url))?;
-        if self.listens(to, port) { Some(to) } else { None }
+        if self.is_listening(to, port) { Some(to) } else { None }
     }
 
     /// Returns the process of the member at `address` and its handler of peer requests, if that member is serving.

@@ -24,7 +24,7 @@ impl<H: Host> Net<H> {
     pub(super) fn announce(&self, from: Address, to: Address, message: &Message) -> u64 {
         let number = self.probe.sent(from, to, message);
         (self.on_message)(message);
-        self.moments.output(from, Output::Message);
+        self.moments.report_output(from, Output::Message);
         match message.body {
             Body::Vote { pre: false, .. } => self.moments.come(Moment::Campaigns, from),
             Body::VoteReply { pre: false, granted: true } => self.moments.come(Moment::Votes, from),
@@ -45,7 +45,7 @@ impl<H: Host> Net<H> {
         if !link.cut && !once && link.echoes > 0 {
             // A lost message can have an echo too, which then looks like a very long delay.
             let bytes = bytes.clone();
-            self.echo(link, move |net| net.deliver(from, to, number, &bytes));
+            self.maybe_duplicate(link, move |net| net.deliver(from, to, number, &bytes));
         }
         if link.cut || self.rng.chance(link.loss) {
             self.probe.lost(number);
@@ -72,10 +72,10 @@ impl<H: Host> Net<H> {
         bytes: Vec<u8>,
     ) {
         if link.held {
-            self.lock().held.entry((from, to)).or_default().push(Held::Message(number, bytes));
+            self.lock().withheld.entry((from, to)).or_default().push(Held::Message(number, bytes));
         } else if self.is_narrow(to) {
             let is_append = matches!(message.body, Body::Append { .. });
-            self.carry_narrowly(from, to, number, bytes, is_append);
+            self.deliver_with_limited_bandwidth(from, to, number, bytes, is_append);
         } else {
             self.carry(from, to, number, bytes, self.delay(link));
         }

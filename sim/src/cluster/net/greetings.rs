@@ -27,7 +27,7 @@ impl<H: Host> Net<H> {
             let known = lock(&peers).locations.clone();
             for (by, (peer, port)) in known {
                 let is_cut = self.link(address, peer).cut || self.link(peer, address).cut;
-                if !is_cut && self.listens(peer, port) && self.turns_away(peer, id) {
+                if !is_cut && self.is_listening(peer, port) && self.turns_away(peer, id) {
                     self.notify(address, PeerEvent::TurnedAwayBy(by));
                 }
             }
@@ -52,16 +52,16 @@ impl<H: Host> Net<H> {
     }
 
     /// Returns whether the member at `address` listens on `port`. Also returns `true` if no member is running there.
-    pub(super) fn listens(&self, address: Address, port: u16) -> bool {
+    pub(super) fn is_listening(&self, address: Address, port: u16) -> bool {
         self.lock().endpoints.get(&address).is_none_or(|endpoint| endpoint.ports.contains(&port))
     }
 
     /// Returns whether the member at `from` has a correct address and port for the member at `to`, and so can dial it.
-    pub(super) fn dialled(&self, from: Address, to: Address) -> bool {
+    pub(super) fn has_correct_address(&self, from: Address, to: Address) -> bool {
         let Some(peers) = self.peers_of(from) else { return false };
-        // Copy the list, because `listens` takes the network's lock, which `deliver` takes before this one.
+        // Copy the list, because `is_listening` takes the network's lock, which `deliver` takes before this one.
         let known: Vec<(Address, u16)> = lock(&peers).locations.values().copied().collect();
-        known.into_iter().any(|(address, port)| address == to && self.listens(address, port))
+        known.into_iter().any(|(address, port)| address == to && self.is_listening(address, port))
     }
 
     /// Handles the exit of the member `id` on a machine that stays up: its connections are closed, and shortly
@@ -90,7 +90,7 @@ impl<H: Host> Net<H> {
 
     /// Returns whether `address` refuses connections, so that peers can notice that its process has exited. It is
     /// `false` if the machine vanished.
-    pub(crate) fn refuses(&self, address: Address) -> bool {
+    pub(crate) fn refuses_connections(&self, address: Address) -> bool {
         self.lock().refuses_from.contains_key(&address)
     }
 

@@ -54,7 +54,7 @@ pub(super) enum Carrier<H: Host> {
 }
 
 impl<H: Host> SimPeers<H> {
-    fn known(&self) -> MutexGuard<'_, KnownPeers> {
+    fn known_peers(&self) -> MutexGuard<'_, KnownPeers> {
         lock(&self.peers)
     }
 
@@ -75,18 +75,18 @@ impl<H: Host> SimPeers<H> {
     /// Returns the address of the peer `id`, or `None` if the peer is unknown or no longer listens on the port that
     /// this member knows.
     fn address(&self, id: NodeId) -> Option<Address> {
-        let (address, port) = self.known().locations.get(&id).copied()?;
-        if self.net.listens(address, port) { Some(address) } else { None }
+        let (address, port) = self.known_peers().locations.get(&id).copied()?;
+        if self.net.is_listening(address, port) { Some(address) } else { None }
     }
 
     /// Returns the address to which Raft messages for the peer `id` go. If this member's URL for the peer is outdated,
     /// they still arrive over the stream that the peer has dialled.
-    fn linked(&self, id: NodeId) -> Option<Address> {
+    fn raft_address(&self, id: NodeId) -> Option<Address> {
         if let Some(address) = self.address(id) {
             return Some(address);
         }
-        let (address, _) = self.known().locations.get(&id).copied()?;
-        if self.net.dialled(address, self.me) { Some(address) } else { None }
+        let (address, _) = self.known_peers().locations.get(&id).copied()?;
+        if self.net.has_correct_address(address, self.me) { Some(address) } else { None }
     }
 
     /// Returns the contents of a file on the member's disk, or `None` if it can't be read.
@@ -113,10 +113,10 @@ impl<H: Host> PeerNet for SimPeers<H> {
             return;
         }
         for message in messages {
-            if let Some(to) = self.linked(message.to) {
+            if let Some(to) = self.raft_address(message.to) {
                 let bytes = wire::raft::encode_message(&message);
                 self.net.send(self.me, to, &message, bytes);
-            } else if self.known().locations.contains_key(&message.to) {
+            } else if self.known_peers().locations.contains_key(&message.to) {
                 self.net.notify(self.me, PeerEvent::Unreachable(message.to));
             }
         }
@@ -124,7 +124,7 @@ impl<H: Host> PeerNet for SimPeers<H> {
 
     fn add_peer(&self, id: NodeId, urls: Vec<String>) {
         if let Some(location) = urls.iter().find_map(|url| parse_peer_url(url)) {
-            let mut known = self.known();
+            let mut known = self.known_peers();
             known.removed.remove(&id);
             known.locations.insert(id, location);
         }
@@ -141,7 +141,7 @@ impl<H: Host> PeerNet for SimPeers<H> {
             Carrier::Transport(links) => links.remove_peer(id),
             Carrier::Http(http) => http.remove_peer(id),
         }
-        let mut known = self.known();
+        let mut known = self.known_peers();
         known.removed.insert(id);
         known.locations.remove(&id);
     }
@@ -197,12 +197,12 @@ impl<H: Host> PeerNet for SimPeers<H> {
         let peer = self.address(id)?;
         let inner = self.net.lock();
         let endpoint = inner.endpoints.get(&peer).filter(|endpoint| endpoint.id == id)?;
-        let mut since = endpoint.since;
+        let mut since = endpoint.attached_at;
         for ends in [(self.me, peer), (peer, self.me)] {
             if inner.links.get(&ends).unwrap_or(&inner.usual).cut {
                 return None;
             }
-            since = since.max(inner.healed.get(&ends).copied().unwrap_or(0));
+            since = since.max(inner.healed_at.get(&ends).copied().unwrap_or(0));
         }
         Some(self.clock.at(since).min(self.clock.now()))
     }

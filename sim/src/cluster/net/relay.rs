@@ -52,11 +52,11 @@ impl<H: Host> Net<H> {
     /// Creates the links over which the member at `from` relays its clients' calls. As in production, a connection
     /// breaks after two election timeouts (`election`) without a reply to its pings.
     pub(crate) fn relay_links(&self, from: Address, election: Micros) -> Box<dyn RelayLinks> {
-        self.recording(from, Box::new(Links { net: self.clone(), from, breaks_after: 2 * election }))
+        self.recording_links(from, Box::new(Links { net: self.clone(), from, breaks_after: 2 * election }))
     }
 
     /// Wraps `links` so that the network records when the member at `from` has a relay target.
-    pub(super) fn recording(&self, from: Address, links: Box<dyn RelayLinks>) -> Box<dyn RelayLinks> {
+    pub(super) fn recording_links(&self, from: Address, links: Box<dyn RelayLinks>) -> Box<dyn RelayLinks> {
         Box::new(Recording { net: self.clone(), from, links })
     }
 
@@ -165,7 +165,7 @@ impl<H: Host> RelayLink for Link<H> {
 impl<H: Host> Link<H> {
     /// Waits until `bytes` bytes have travelled from `from` to `to`. Returns `None` if the link stays down for so long
     /// that the connection breaks.
-    async fn cross(&self, from: Address, to: Address, bytes: usize) -> Option<()> {
+    async fn transmit_bytes(&self, from: Address, to: Address, bytes: usize) -> Option<()> {
         let net = &self.links.net;
         let began = net.host.now();
         while net.link(from, to).cut || net.link(from, to).held {
@@ -182,8 +182,8 @@ impl<H: Host> Link<H> {
 
     /// Sends an empty packet in each direction, first from `from` to `to`. Returns whether both have arrived.
     async fn round_trip(&self, from: Address, to: Address) -> bool {
-        let there = self.cross(from, to, 0).await;
-        let back = self.cross(to, from, 0).await;
+        let there = self.transmit_bytes(from, to, 0).await;
+        let back = self.transmit_bytes(to, from, 0).await;
         there.is_some() && back.is_some()
     }
 
@@ -225,24 +225,24 @@ impl<H: Host> Link<H> {
             response = &mut responded => response,
             () = reply.closed() => {
                 // The handler keeps running until the caller's reset has crossed the link.
-                self.cross(from, to, 0).await;
+                self.transmit_bytes(from, to, 0).await;
                 return;
             }
-            () = self.breaks() => return,
+            () = self.wait_until_broken() => return,
         };
         // A member whose probes fail would give the target up, and relay nothing.
         if lane != Lane::Probes && net.draws_relay_reset(from) {
             net.probe.count("relay: connection reset");
             return;
         }
-        let has_crossed = self.cross(to, from, 0).await.is_some();
+        let has_crossed = self.transmit_bytes(to, from, 0).await.is_some();
         if has_crossed && let Ok(response) = response {
             drop(reply.send(Ok(response)));
         }
     }
 
     /// Pings the peer periodically, and returns when a ping finds that the connection is broken.
-    async fn breaks(&self) {
+    async fn wait_until_broken(&self) {
         let from = self.links.from;
         let to = self.to;
         loop {
@@ -264,12 +264,12 @@ impl<H: Host> Link<H> {
                     biased;
                     () = sender.closed() => return,
                     frame = body.frame() => frame,
-                    () = link.breaks() => return,
+                    () = link.wait_until_broken() => return,
                 };
                 let Ok(frame) = frame.transpose() else { return };
                 let bytes = frame.as_ref().and_then(|frame| frame.data_ref()).map_or(0, |data| data.len());
                 let is_last = frame.is_none();
-                if link.cross(from, to, bytes).await.is_none() {
+                if link.transmit_bytes(from, to, bytes).await.is_none() {
                     return;
                 }
                 if sender.send(frame).await.is_err() || is_last {

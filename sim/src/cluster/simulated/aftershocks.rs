@@ -107,7 +107,7 @@ impl Armed {
 impl Drawn {
     /// Draws a point of failure: one of the next `operations` disk operations, or right after one of the next messages
     /// or responses.
-    fn point(&self, operations: u64) -> Point {
+    fn draw_point(&self, operations: u64) -> Point {
         let rng = &self.rng;
         match rng.below(10) {
             0..5 => Point::Operation(rng.below(operations)),
@@ -154,7 +154,7 @@ impl<H: Host> SimCluster<H> {
                 () = self.host.sleep_until(until) => return,
                 Ok(address) = self.moments.next(moment, rng.log_between(1, 4) - 1) => address,
             };
-            self.follow(address, |_| OPERATIONS[0]);
+            self.maybe_schedule_failure(address, |_| OPERATIONS[0]);
         }
     }
 
@@ -168,15 +168,15 @@ impl<H: Host> SimCluster<H> {
         }
         if self.is_damaged(address) {
             // The member may repair itself, which is the longest kind of recovery.
-            self.follow(address, |_| OPERATIONS[OPERATIONS.len() - 1]);
+            self.maybe_schedule_failure(address, |_| OPERATIONS[OPERATIONS.len() - 1]);
         } else {
-            self.follow(address, |rng| *rng.pick(&OPERATIONS));
+            self.maybe_schedule_failure(address, |rng| *rng.pick(&OPERATIONS));
         }
     }
 
     /// At random, schedules a failure of the member at `address`. `operations` draws how many disk operations ahead it
     /// may lie.
-    fn follow(&self, address: Address, operations: impl FnOnce(&Rng) -> u64) {
+    fn maybe_schedule_failure(&self, address: Address, operations: impl FnOnce(&Rng) -> u64) {
         let mut state = self.lock();
         let state = &mut *state;
         let Some(Aftershocks::Drawn(shocks)) = &mut state.aftershocks else { return };
@@ -190,7 +190,7 @@ impl<H: Host> SimCluster<H> {
         }
 
         shocks.remaining -= 1;
-        let point = shocks.point(operations(&shocks.rng));
+        let point = shocks.draw_point(operations(&shocks.rng));
         let done = slot.disk.operations();
         match point {
             Point::Operation(after) => slot.disk.crash_at(done + after),
@@ -200,7 +200,7 @@ impl<H: Host> SimCluster<H> {
         if let Point::Operation(after) | Point::Error(after, _) = point {
             slot.armed = Some(Armed { operation: done + after, planned: None });
         }
-        let strike = self.clone().strike(address, process, point, shocks.clone());
+        let strike = self.clone().crash_at_point(address, process, point, shocks.clone());
         self.host.spawn(Process::SIMULATOR, Box::pin(strike));
     }
 
@@ -213,12 +213,12 @@ impl<H: Host> SimCluster<H> {
 
     /// Crashes `process` when it reaches `point`, unless it has exited before, and restarts the member after a short
     /// time. It may crash all other members too.
-    async fn strike(self, address: Address, process: Process, point: Point, shocks: Drawn) {
+    async fn crash_at_point(self, address: Address, process: Process, point: Point, shocks: Drawn) {
         let Drawn { rng, together, until, .. } = shocks;
         tokio::select! {
             biased;
             () = self.host.sleep_until(until.min(self.host.now() + WAIT_MAX)) => {}
-            () = self.reach(address, process, point, &rng) => {}
+            () = self.wait_for_point(address, process, point, &rng) => {}
         }
         let living = self.living();
         if self.process(address) != Some(process) {
@@ -264,7 +264,7 @@ impl<H: Host> SimCluster<H> {
 
     /// Waits until `process` reaches `point`, where a failure is to be injected. At a disk operation, the wait also
     /// ends if the process exits.
-    async fn reach(&self, address: Address, process: Process, point: Point, rng: &Rng) {
+    async fn wait_for_point(&self, address: Address, process: Process, point: Point, rng: &Rng) {
         if let Point::Output(skip, output) = point {
             let _ = self.moments.next_output(address, output, skip).await;
             return;

@@ -27,7 +27,7 @@ impl<H: Host> SimCluster<H> {
         }
         let Some(process) = self.process(address) else { return Api::new(handle.clone()) };
 
-        let election = self.knobs.election();
+        let election = self.knobs.election_timeout();
         let endpoint = Endpoint::new(handle.clone(), self.net.relay_links(address, election));
         self.host.spawn(process, Box::pin(endpoint.clone().monitor()));
         let api = endpoint.api();

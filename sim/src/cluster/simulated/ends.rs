@@ -58,12 +58,12 @@ impl<H: Host> SimCluster<H> {
         handle.close().await;
         self.probe.count("clean stop");
         self.probe.event(|| Event::Exit { member: address, why: "graceful shutdown".into() });
-        self.clear(address, Some(End::Kill));
+        self.tear_down(address, Some(End::Kill));
     }
 
     /// Handles a member's process that exited by itself with the reason `why`. Fails the run unless an injected fault
     /// or a membership change explains the exit.
-    pub(super) fn ended(&self, address: Address, why: String) {
+    pub(super) fn on_process_exit(&self, address: Address, why: String) {
         if self.is_struck(address) {
             // The scheduled failure that caused this exit ends the process itself.
             return;
@@ -105,7 +105,7 @@ impl<H: Host> SimCluster<H> {
             Some(exemption) => exemption.count(),
             None => self.fail(format!("member {address} ended by itself: {why}")),
         }
-        self.clear(address, None);
+        self.tear_down(address, None);
     }
 
     /// Returns whether the exit reason `why` contains "member ID `what`" for a member whose removal was requested.
@@ -146,12 +146,12 @@ impl<H: Host> SimCluster<H> {
             self.probe.event(|| Event::Crash { member: address, how: format!("{end:?}") });
             self.probe.fold(&[address as u8]);
         }
-        self.clear(address, Some(end));
+        self.tear_down(address, Some(end));
     }
 
     /// Tears down the member's process, and discards a random part of what its backend has not flushed. After a power
     /// loss, unsynced disk writes may be lost too. `end` is `None` if the process exited by itself.
-    pub(super) fn clear(&self, address: Address, end: Option<End>) {
+    pub(super) fn tear_down(&self, address: Address, end: Option<End>) {
         let at = self.time();
         let mut state = self.lock();
         let Some(slot) = state.slots.get_mut(&address) else { return };
@@ -215,7 +215,7 @@ impl<H: Host> SimCluster<H> {
     pub fn end(&self) {
         for address in self.addresses() {
             self.slot(address, |slot| slot.is_exempt = true);
-            self.clear(address, Some(End::Kill));
+            self.tear_down(address, Some(End::Kill));
         }
         self.lock().slots.clear();
     }

@@ -74,7 +74,7 @@ impl<H: Host> SimCluster<H> {
         for record in wal.dir_synced(&disk) {
             log.take(record);
         }
-        if let Some(why) = wal.undecodable()
+        if let Some(why) = wal.decode_error()
             && !Exemption::RecoveryDamaged.applies(self.is_damaged(address))
         {
             self.fail(format!("oracle/blind: member {address} has started on {why}"));

@@ -65,7 +65,7 @@ impl<H: Host> SimCluster<H> {
     }
 
     /// Returns whether a task still waits in [`Self::eventually`].
-    pub(crate) fn owes_something(&self) -> bool {
+    pub(crate) fn has_pending_expectation(&self) -> bool {
         self.phases.obligations.load(Relaxed) > 0
     }
 
@@ -80,7 +80,7 @@ impl<H: Host> SimCluster<H> {
     }
 
     /// Waits until [`Self::let_clients_leave`] tells the permanently stalled clients to close their streams.
-    pub(crate) async fn until_clients_leave(&self) {
+    pub(crate) async fn wait_until_clients_leave(&self) {
         drop(self.phases.leaving.acquire().await);
     }
 }

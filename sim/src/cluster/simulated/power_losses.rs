@@ -12,7 +12,7 @@ use super::{DATA, SimCluster};
 use crate::{
     base::{rng::Rng, units::Address},
     check::{Exemption, invariants::DurableLog},
-    cluster::contents::{Contents, same},
+    cluster::contents::{Contents, ensure_equal},
     drivers::host::Host,
     plan::ScenarioOption,
 };
@@ -44,7 +44,7 @@ impl Occasion {
 
     /// Returns the name of the counter for this kind of disk event. Each kind is sampled separately, so a rare kind
     /// gets about as many simulated power losses as a frequent one.
-    const fn kind(self) -> &'static str {
+    const fn counter_name(self) -> &'static str {
         match self {
             Self::Start => "moment for a power loss: start",
             Self::Removal => "moment for a power loss: removal",
@@ -133,8 +133,8 @@ impl<H: Host> SimCluster<H> {
             Exemption::PowerLossUntried.count();
             return;
         }
-        let turn = u64::from(self.probe.turn(occasion.kind()));
-        let rng = Rng::of(self.seed.wrapping_add(turn << 32), occasion.kind());
+        let turn = u64::from(self.probe.turn(occasion.counter_name()));
+        let rng = Rng::of(self.seed.wrapping_add(turn << 32), occasion.counter_name());
         if Exemption::PowerLossUntried.applies(rng.below(1 + turn / TRIED_AT_FIRST) > 0) {
             return;
         }
@@ -206,7 +206,7 @@ impl<H: Host> SimCluster<H> {
             judge::judged!("restore/power-loss");
             self.probe.count("power lost in a restore");
             let verdict = restore_with_power_loss(operation, &rng, &restore).and_then(|(copy, restored)| {
-                same("the log", &read_as_a_start(&copy, &paths, &restored)?, &log)?;
+                ensure_equal("the log", &read_as_a_start(&copy, &paths, &restored)?, &log)?;
                 contents.are_in(&restored)
             });
             if let Err(fault) = verdict {

@@ -57,7 +57,7 @@ struct Repaired {
 impl<H: Host> Slot<H> {
     /// Records a self-repair that has durably finished since the last call. Returns `None` if there is none.
     fn take_repair(&mut self) -> Option<Repaired> {
-        let repairs = finished(&self.disk)?;
+        let repairs = completed_repairs(&self.disk)?;
         if repairs <= self.health.repairs {
             return None;
         }
@@ -88,7 +88,7 @@ impl<H: Host> Slot<H> {
 
 /// Returns the number of completed self-repairs in the member's `repairs.json`. Returns `None` if there is no such
 /// file, or a repair is in progress.
-fn finished(disk: &MemDisk) -> Option<u64> {
+fn completed_repairs(disk: &MemDisk) -> Option<u64> {
     let text = disk.contents(&Path::new(DATA).join("member/repairs.json")).ok()?;
     let ledger: serde_json::Value = serde_json::from_slice(&text).ok()?;
     let repairs = ledger["repairs"].as_u64()?;
@@ -98,7 +98,7 @@ fn finished(disk: &MemDisk) -> Option<u64> {
 impl<H: Host> SimCluster<H> {
     /// Returns the options for consistency checks, scrubbing and self-repair that all members use. They are drawn from
     /// the seed, and are not part of the plan.
-    pub(crate) fn integrity(&self) -> IntegrityOptions {
+    pub(crate) fn integrity_options(&self) -> IntegrityOptions {
         let rng = Rng::of(self.seed, "integrity");
         let mut options = IntegrityOptions::default();
         options.repair = rng.chance(850_000);
@@ -126,14 +126,14 @@ impl<H: Host> SimCluster<H> {
         self.probe.count("member stopped for a repair");
         self.probe.event(|| Event::Exit { member: address, why });
         self.net.end_apart(address);
-        self.clear(address, Some(End::Kill));
+        self.tear_down(address, Some(End::Kill));
         self.start(address);
     }
 
     /// Returns whether the member's disk shows a finished repair that is not recorded yet, because the member was
     /// killed just before its completion became durable.
     pub(super) fn has_unnoted_repair(&self, address: Address) -> bool {
-        self.slot(address, |slot| finished(&slot.disk) > Some(slot.health.repairs)) == Some(true)
+        self.slot(address, |slot| completed_repairs(&slot.disk) > Some(slot.health.repairs)) == Some(true)
     }
 
     /// If the member has durably finished a self-repair since the last call, checks that the repair was needed and left
@@ -203,7 +203,7 @@ impl<H: Host> SimCluster<H> {
     }
 
     /// Returns the number of times that the member at `address` has repaired itself.
-    pub(crate) fn repairs(&self, address: Address) -> u64 {
+    pub(crate) fn repair_count(&self, address: Address) -> u64 {
         self.slot(address, |slot| slot.health.repairs).unwrap_or(0)
     }
 

@@ -50,10 +50,10 @@ impl<H: Host> SimCluster<H> {
             slot.pace.clone(),
         )
         .with_write_log(self.on_rows(address))
-        .pausing(self.before_publication(address, Rng::of(bits, "publications")))
+        .with_before_publication(self.before_publication(address, Rng::of(bits, "publications")))
         .with_files_on(table_files_disk)
-        .limited(limits_seed)
-        .checked(self.integrity(), slot.health.flawed.clone());
+        .with_limits(limits_seed)
+        .with_integrity_options(self.integrity_options(), slot.health.flawed.clone());
         let runtime = SimRuntime {
             host: self.host.clone(),
             process,
@@ -76,16 +76,17 @@ impl<H: Host> SimCluster<H> {
         self.note_recovered_log(address);
         self.follow_start(address);
         let cluster = self.clone();
-        self.host.spawn(process, Box::pin(async move { cluster.live(address, runtime, options).await }));
+        self.host
+            .spawn(process, Box::pin(async move { cluster.run_process(address, runtime, options).await }));
     }
 
     /// The main task of a member's process: boots the server, lets it serve, and handles its shutdown or exit.
-    async fn live(self, address: Address, runtime: SimRuntime<H>, options: MemberOptions) {
+    async fn run_process(self, address: Address, runtime: SimRuntime<H>, options: MemberOptions) {
         let settings = runtime.settings(options);
         let mut running = match internals::start(runtime, settings).await {
             Ok(running) => running,
             Err(reason) => {
-                self.ended(address, format!("it can't start: {}", reason.into_fault()));
+                self.on_process_exit(address, format!("it can't start: {}", reason.into_fault()));
                 return;
             }
         };
@@ -146,10 +147,10 @@ impl<H: Host> SimCluster<H> {
                 self.fail_if(wrong);
                 self.probe.event(|| Event::Exit { member: address, why: "it was removed".into() });
                 self.give_up(address);
-                self.clear(address, None);
+                self.tear_down(address, None);
             }
-            Exit::Fault(fault) => self.ended(address, fault.to_string()),
-            Exit::Stopped => self.ended(address, "it stopped".into()),
+            Exit::Fault(fault) => self.on_process_exit(address, fault.to_string()),
+            Exit::Stopped => self.on_process_exit(address, "it stopped".into()),
         }
     }
 }

@@ -28,7 +28,7 @@ impl<H: Host> SimCluster<H> {
                 state.failures.push(wrong);
             }
         };
-        let election = self.knobs.election();
+        let election = self.knobs.election_timeout();
         self.net.use_transport(Rng::of(self.seed, "transport"), election, Box::new(on_violation));
     }
 }

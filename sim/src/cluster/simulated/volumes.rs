@@ -25,11 +25,11 @@ impl<H: Host> SimCluster<H> {
     /// On a disk without a size the error was injected, and the nemesis restarts the member.
     pub(super) fn restart_for_space(&self, address: Address, fault: &Fault) {
         if self.volume(address).is_none() {
-            self.ended(address, fault.to_string());
+            self.on_process_exit(address, fault.to_string());
             return;
         }
         self.probe.event(|| Event::Exit { member: address, why: fault.to_string() });
-        self.clear(address, Some(End::Kill));
+        self.tear_down(address, Some(End::Kill));
         let restarts = self.probe.turn("space: restart after a failed write") + 1;
         match check::space::restarts(address, restarts, &fault.to_string()) {
             Some(wrong) => self.fail(wrong),

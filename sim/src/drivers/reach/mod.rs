@@ -52,7 +52,7 @@ pub(crate) fn is_enabled() -> bool {
     TALLY.get().is_some()
 }
 
-fn raise(items: impl IntoIterator<Item = (Item, Level)>) {
+fn raise_level(items: impl IntoIterator<Item = (Item, Level)>) {
     let Some(tally) = TALLY.get() else { return };
     let mut reached = lock(&tally.reached);
     for (item, level) in items {
@@ -69,18 +69,18 @@ pub(crate) struct Rpc {
     method: &'static str,
     /// The methods, fields and values that were sent since the last response. `None` if API coverage is not being
     /// measured.
-    unanswered: Option<Arc<Mutex<Vec<Item>>>>,
+    unanswered_items: Option<Arc<Mutex<Vec<Item>>>>,
 }
 
 impl Rpc {
     pub fn of(method: &'static str) -> Self {
-        Self { method, unanswered: is_enabled().then(Arc::default) }
+        Self { method, unanswered_items: is_enabled().then(Arc::default) }
     }
 
     /// Starts to track the API coverage of a call to `method`, and counts its single `request` as sent.
     pub fn with(method: &'static str, request: &impl prost::Message) -> Self {
         let rpc = Self::of(method);
-        rpc.sent(request);
+        rpc.record_sent(request);
         rpc
     }
 
@@ -91,7 +91,7 @@ impl Rpc {
         requests: S,
     ) -> impl Stream<Item = S::Item> + use<S> {
         let rpc = self.clone();
-        requests.inspect(move |request| rpc.sent(request))
+        requests.inspect(move |request| rpc.record_sent(request))
     }
 
     /// Starts to track the API coverage of a call that has no protobuf description, and counts its `options` as sent.
@@ -119,20 +119,20 @@ impl Rpc {
             .inspect(move |request| rpc.sent_to_proxy(rpc.method, || prost::Message::encode_to_vec(request)))
     }
 
-    fn sent(&self, request: &impl prost::Message) {
+    fn record_sent(&self, request: &impl prost::Message) {
         self.add(|schema| schema.items_of(self.method, &request.encode_to_vec()));
     }
 
     fn add(&self, items: impl FnOnce(&Schema) -> BTreeSet<Item>) {
-        let Some(unanswered) = &self.unanswered else { return };
+        let Some(unanswered) = &self.unanswered_items else { return };
         let Some(tally) = TALLY.get() else { return };
         let items = items(&tally.schema);
         lock(unanswered).extend(items.iter().cloned());
-        raise(items.into_iter().map(|item| (item, Level::Sent)));
+        raise_level(items.into_iter().map(|item| (item, Level::Sent)));
     }
 
-    pub fn responded<T>(&self, result: &Result<T, Status>) {
-        if self.unanswered.is_none() {
+    pub fn record_response<T>(&self, result: &Result<T, Status>) {
+        if self.unanswered_items.is_none() {
             return;
         }
         // An error with an unknown outcome shows neither that the request was served nor that it was rejected.
@@ -147,10 +147,10 @@ impl Rpc {
     /// Counts everything that was sent since the last response as served if `is_served` is set, and otherwise as
     /// rejected.
     pub fn ended(&self, is_served: bool) {
-        let Some(unanswered) = &self.unanswered else { return };
+        let Some(unanswered) = &self.unanswered_items else { return };
         let level = if is_served { Level::Served } else { Level::Refused };
         let items = std::mem::take(&mut *lock(unanswered));
-        raise(items.into_iter().map(|item| (item, level)));
+        raise_level(items.into_iter().map(|item| (item, level)));
     }
 }
 
@@ -175,7 +175,7 @@ impl Report {
 
     /// Merges this report, which another process has produced, into the API coverage of the current process.
     pub fn merge(self) {
-        raise(self.0);
+        raise_level(self.0);
     }
 
     /// Returns the total for each kind of item, such as methods and fields.

@@ -89,20 +89,20 @@ impl Schema {
         let mut items = BTreeSet::new();
         for (service, method) in &self.methods {
             let name = format!("{service}.{}", method.name());
-            self.possible(&name, &self.messages[method.input_type()], &mut items);
+            self.add_possible_items(&name, &self.messages[method.input_type()], &mut items);
             items.insert(Item { name, kind: Kind::Method });
         }
         items
     }
 
-    fn possible(&self, method: &str, message: &DescriptorProto, items: &mut BTreeSet<Item>) {
+    fn add_possible_items(&self, method: &str, message: &DescriptorProto, items: &mut BTreeSet<Item>) {
         for field in &message.field {
             // Stop at a field that is already listed, because transactions nest recursively.
             if !items.insert(field_item(method, message, field)) {
                 continue;
             }
             if let Some(nested) = self.messages.get(field.type_name()) {
-                self.possible(method, nested, items);
+                self.add_possible_items(method, nested, items);
             }
             if let Some(descriptor) = self.enums.get(field.type_name()) {
                 for value in &descriptor.value {
@@ -119,7 +119,7 @@ impl Schema {
         let (service, method) = found.expect("clients call the methods of proto/");
         let name = format!("{service}.{}", method.name());
         let mut items = BTreeSet::new();
-        self.present(&name, &self.messages[method.input_type()], request, &mut items)
+        self.add_present_items(&name, &self.messages[method.input_type()], request, &mut items)
             .expect("prost encoded it");
         items.insert(Item { name, kind: Kind::Method });
         items
@@ -127,7 +127,7 @@ impl Schema {
 
     /// Adds the fields and enum values in `bytes`, an encoded `message`, to `items`. Returns `None` if the bytes are
     /// not a valid message of that type.
-    fn present(
+    fn add_present_items(
         &self,
         method: &str,
         message: &DescriptorProto,
@@ -148,7 +148,7 @@ impl Schema {
             }
             let mut body = bytes.split_off(..usize::try_from(number).ok()?)?;
             if let Some(nested) = self.messages.get(field.type_name()) {
-                self.present(method, nested, body, items)?;
+                self.add_present_items(method, nested, body, items)?;
             }
             while field.r#type() == Type::Enum && !body.is_empty() {
                 let value = decode_varint(&mut body).ok()?;

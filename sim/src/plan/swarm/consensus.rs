@@ -5,7 +5,7 @@
 //! into a few kinds of faults that repeat every one or two election timeouts. The log is so short that checkpoints and
 //! snapshots are about as frequent.
 
-use super::{MS, SECOND, dense, faults, subset, threads, tuning, upkeep};
+use super::{MS, SECOND, dense, draw_subset, draw_thread_settings, faults, tuning, upkeep};
 use crate::{
     base::{rng::Rng, units::Address},
     plan::{
@@ -47,9 +47,9 @@ pub(super) fn scenario(rng: &Rng, seed: u64, usual: ClusterSettings, has_faults:
     let load = Fault::Rush { who, pause: span / 50, span, looks: true, leases: rng.chance(200_000) };
     let mut faults = vec![Timed { at: begin, what: load }];
     if has_faults {
-        faults.extend(faults::concentrated(rng, &knobs, calm_from));
+        faults.extend(faults::draw_concentrated(rng, &knobs, calm_from));
         let maintenance = upkeep::work(rng, &knobs, calm_from);
-        faults.extend(subset(rng, maintenance, 300_000));
+        faults.extend(draw_subset(rng, maintenance, 300_000));
         faults.sort_by_key(|fault| fault.at);
     }
     let clients = contending_clients(rng, &knobs, calm_from, Feature::Keys, STEPS_MAX);
@@ -82,6 +82,6 @@ fn settings(rng: &Rng, usual: ClusterSettings) -> ClusterSettings {
         tuning: tuning::tuning(rng),
         ..usual
     };
-    threads(rng, &mut knobs);
+    draw_thread_settings(rng, &mut knobs);
     ClusterSettings { read: 0, ..knobs }
 }

@@ -8,13 +8,13 @@
 
 use kontiki::server::settings::Tuning;
 
-use super::{MS, SECOND, slow_rows, tiny};
+use super::{MS, SECOND, slow_down_rows, tiny};
 use crate::{
     base::{rng::Rng, units::Micros},
     plan::{
         ClusterSettings, Fault, Plan, Scenario, ScenarioOption, Timed, Who,
         link::Link,
-        workload::{Feature, contending_clients, observer},
+        workload::{Feature, contending_clients, observer_steps},
     },
 };
 
@@ -76,12 +76,13 @@ pub(super) fn scenario(rng: &Rng, seed: u64, usual: ClusterSettings, has_faults:
         && rng.chance(600_000)
     {
         // Every fault then hits a replica that has open watches, both busy and idle.
-        clients.extend((1..=knobs.members).map(|member| observer(member, begin, busy)));
+        clients.extend((1..=knobs.members).map(|member| observer_steps(member, begin, busy)));
     }
 
     let events = if has_faults { rng.below(2 + u64::from(knobs.members)) } else { 0 };
-    let mut faults: Vec<_> =
-        (0..events).map(|_| Timed { at: begin + rng.below(busy), what: event(rng, &knobs, busy) }).collect();
+    let mut faults: Vec<_> = (0..events)
+        .map(|_| Timed { at: begin + rng.below(busy), what: draw_fault(rng, &knobs, busy) })
+        .collect();
     faults.sort_by_key(|fault| fault.at);
     let mut plan = Plan { seed, knobs, faults, clients, calm_from: begin + busy };
     tiny::set_up_users_first(&mut plan, Micros::MAX);
@@ -91,7 +92,7 @@ pub(super) fn scenario(rng: &Rng, seed: u64, usual: ClusterSettings, has_faults:
         options.push(ScenarioOption::Dense);
     }
     if has_faults && rng.chance(25_000) {
-        slow_rows(rng, &mut plan.knobs);
+        slow_down_rows(rng, &mut plan.knobs);
     } else if has_faults && rng.chance(if feature == Feature::Leases { 200_000 } else { 40_000 }) {
         // Backups overlap with each other, and with the clients' writes.
         let start = plan.calm_from - busy;
@@ -161,7 +162,7 @@ pub(super) fn settings(rng: &Rng, usual: ClusterSettings) -> ClusterSettings {
 
 /// Draws one fault for a dense scenario whose fault phase lasts `busy`: a restart, a stalled disk, or delayed or lost
 /// inbound messages. It targets a follower, unless there are fewer than three members.
-fn event(rng: &Rng, knobs: &ClusterSettings, busy: Micros) -> Fault {
+fn draw_fault(rng: &Rng, knobs: &ClusterSettings, busy: Micros) -> Fault {
     let who = if knobs.members < 3 { Who::Leader } else { Who::Follower };
     let span = rng.between(busy / 16, busy / 2);
     match rng.below(if knobs.members < 3 { 2 } else { 6 }) {

@@ -7,7 +7,7 @@
 //! may also *spread* to any number of the other members, at once or in turn. In a short fault phase, faults and the
 //! gaps between them are shortened, so that some members recover while others still fail.
 
-use super::{MS, SECOND, echo_after, link_rate, subset};
+use super::{MS, SECOND, draw_subset, echo_after, link_rate};
 use crate::{
     base::{
         rng::Rng,
@@ -58,12 +58,12 @@ struct FaultMix {
 
 impl FaultMix {
     fn draw(rng: &Rng, knobs: &ClusterSettings, calm_from: Micros) -> Self {
-        let election = knobs.election();
+        let election = knobs.election_timeout();
         let narrow = rng.chance(400_000);
         let mut kinds: Vec<u64> = if narrow {
             (0..rng.between(1, 3)).map(|_| rng.below(KINDS)).collect()
         } else {
-            subset(rng, 0..KINDS, 550_000)
+            draw_subset(rng, 0..KINDS, 550_000)
         };
         // Small clusters often grow.
         if knobs.members < 3 && rng.chance(600_000) {
@@ -89,7 +89,7 @@ impl FaultMix {
 
     /// Fits the duration `span` of a fault into a short fault phase: if it exceeds half of the phase, it is usually
     /// replaced by a shorter one. In a long phase it is returned unchanged.
-    fn fit(&self, rng: &Rng, span: Micros) -> Micros {
+    fn fit_into_fault_phase(&self, rng: &Rng, span: Micros) -> Micros {
         match self.short {
             Some(phase) if span > phase / 2 && rng.chance(800_000) => rng.between(phase / 16, phase / 2),
             Some(_) | None => span,
@@ -97,17 +97,17 @@ impl FaultMix {
     }
 
     /// Draws how long a member stays down, up to `max`.
-    fn down(&self, rng: &Rng, max: Micros) -> Micros {
-        self.fit(rng, rng.log_between(10 * MS, max))
+    fn draw_downtime(&self, rng: &Rng, max: Micros) -> Micros {
+        self.fit_into_fault_phase(rng, rng.log_between(10 * MS, max))
     }
 
     /// Draws the duration of a fault, on the scale of the election timeout: usually from an eighth of it to six times
     /// it.
-    fn span(&self, rng: &Rng) -> Micros {
+    fn draw_duration(&self, rng: &Rng) -> Micros {
         let election = self.election;
         let (low, high) =
             if rng.chance(150_000) { (2 * election, 15 * SECOND) } else { (election / 8, election * 6) };
-        self.fit(rng, rng.log_between(low, high))
+        self.fit_into_fault_phase(rng, rng.log_between(low, high))
     }
 }
 
@@ -119,12 +119,12 @@ pub fn faults(rng: &Rng, knobs: &ClusterSettings, calm_from: Micros) -> Vec<Time
 
 /// Draws faults of one to four kinds that repeat every one or two election timeouts until `calm_from`, with at most two
 /// request bursts.
-pub(super) fn concentrated(rng: &Rng, knobs: &ClusterSettings, calm_from: Micros) -> Vec<Timed<Fault>> {
+pub(super) fn draw_concentrated(rng: &Rng, knobs: &ClusterSettings, calm_from: Micros) -> Vec<Timed<Fault>> {
     let mut kinds: Vec<u64> = (0..rng.between(1, 4)).map(|_| rng.below(KINDS)).collect();
     if knobs.members < 3 {
         kinds.extend(GROWTH);
     }
-    let pause = rng.log_between(knobs.election() / 2, 2 * knobs.election());
+    let pause = rng.log_between(knobs.election_timeout() / 2, 2 * knobs.election_timeout());
     let mix = FaultMix { kinds, pause, burst: 0, ..FaultMix::draw(rng, knobs, calm_from) };
     draw(rng, knobs, calm_from, mix, 2)
 }
@@ -153,7 +153,7 @@ fn draw(
             break;
         }
 
-        let mut drawn = fault(rng, knobs, &mix, *rng.pick(&mix.kinds));
+        let mut drawn = draw_timed_faults(rng, knobs, &mix, *rng.pick(&mix.kinds));
         if let Some(first) = drawn.last()
             && rng.chance(mix.follow_ups)
         {
@@ -168,7 +168,7 @@ fn draw(
             }
             if bursts < bursts_max && wants_burst {
                 // The burst starts just before the fault, so that both resolve their target to the same member.
-                faults.push(Timed { at: at + after, what: burst(rng, &mix, target(&what)) });
+                faults.push(Timed { at: at + after, what: draw_burst(rng, &mix, burst_target(&what)) });
             }
             if is_burst || wants_burst {
                 bursts = bursts_max.min(bursts + 1);
@@ -205,14 +205,14 @@ pub(super) fn spread(rng: &Rng, knobs: &ClusterSettings, calm_from: Micros, faul
 
 /// Draws a fault for `who` that follows another fault or a trigger. It is mostly of one of the numbered kinds in
 /// `usual`, and occasionally of any kind.
-fn following(rng: &Rng, knobs: &ClusterSettings, mix: &FaultMix, who: Who, usual: &[u64]) -> Fault {
+fn draw_follow_up(rng: &Rng, knobs: &ClusterSettings, mix: &FaultMix, who: Who, usual: &[u64]) -> Fault {
     if rng.chance(250_000)
-        && let Some(fault) = simultaneous(rng, knobs, mix, rng.below(KINDS)).pop()
+        && let Some(fault) = draw_simultaneous(rng, knobs, mix, rng.below(KINDS)).pop()
         && !matches!(fault, Fault::Trap { .. } | Fault::Rush { .. })
     {
         return fault.aimed_at(who).unwrap_or(fault);
     }
-    simple(rng, knobs, mix, who, *rng.pick(usual))
+    draw_simple(rng, knobs, mix, who, *rng.pick(usual))
 }
 
 /// Draws one to three faults that follow `first` on the same member. Each begins during the previous fault or shortly
@@ -224,7 +224,7 @@ fn follow_ups(rng: &Rng, knobs: &ClusterSettings, mix: &FaultMix, first: &Timed<
     for _ in 0..rng.between(1, 3) {
         let into_previous = if rng.chance(300_000) { rng.below(span) } else { span };
         at += into_previous + rng.log_between(2, mix.election);
-        let what = following(rng, knobs, mix, Who::Struck, &FOLLOWING);
+        let what = draw_follow_up(rng, knobs, mix, Who::Struck, &FOLLOWING);
         span = what.span();
         faults.push(Timed { at, what });
     }
@@ -233,11 +233,11 @@ fn follow_ups(rng: &Rng, knobs: &ClusterSettings, mix: &FaultMix, first: &Timed<
 
 /// Returns the member at which to aim a request burst that accompanies `fault`: the fault's target, or the leader if it
 /// has none.
-fn target(fault: &Fault) -> Who {
+fn burst_target(fault: &Fault) -> Who {
     fault.who().unwrap_or(Who::Leader)
 }
 
-fn burst(rng: &Rng, mix: &FaultMix, who: Who) -> Fault {
+fn draw_burst(rng: &Rng, mix: &FaultMix, who: Who) -> Fault {
     let span = rng.log_between(mix.election, mix.election * 4);
     burst_for(rng, who, span)
 }
@@ -251,11 +251,11 @@ fn burst_for(rng: &Rng, who: Who, span: Micros) -> Fault {
 /// Draws a request burst that lasts as long as `fault`, and at least one election timeout.
 fn burst_during(rng: &Rng, mix: &FaultMix, fault: &Fault) -> Fault {
     let span = fault.span().max(mix.election);
-    burst_for(rng, target(fault), span)
+    burst_for(rng, burst_target(fault), span)
 }
 
 /// Draws the target of a fault. The leader is the most likely one.
-pub(super) fn who(rng: &Rng, knobs: &ClusterSettings) -> Who {
+pub(super) fn draw_target(rng: &Rng, knobs: &ClusterSettings) -> Who {
     match rng.below(10) {
         0..4 => Who::Leader,
         4..6 => Who::Follower,
@@ -265,66 +265,68 @@ pub(super) fn who(rng: &Rng, knobs: &ClusterSettings) -> Who {
 }
 
 /// Draws the faults of the kind with the number `kind`. Their times are relative to the start of the first one.
-fn fault(rng: &Rng, knobs: &ClusterSettings, mix: &FaultMix, kind: u64) -> Vec<Timed<Fault>> {
+fn draw_timed_faults(rng: &Rng, knobs: &ClusterSettings, mix: &FaultMix, kind: u64) -> Vec<Timed<Fault>> {
     match kind {
         35 => leader_outage(rng, mix),
-        _ => simultaneous(rng, knobs, mix, kind).into_iter().map(|what| Timed { at: 0, what }).collect(),
+        _ => draw_simultaneous(rng, knobs, mix, kind).into_iter().map(|what| Timed { at: 0, what }).collect(),
     }
 }
 
 /// Draws the faults of the kind with the number `kind`: a single fault, or several that begin at the same time.
-fn simultaneous(rng: &Rng, knobs: &ClusterSettings, mix: &FaultMix, kind: u64) -> Vec<Fault> {
+fn draw_simultaneous(rng: &Rng, knobs: &ClusterSettings, mix: &FaultMix, kind: u64) -> Vec<Fault> {
     match kind {
         14 | 30 | 34 => leader_transfer(rng, knobs, mix),
-        0..17 => vec![simple(rng, knobs, mix, who(rng, knobs), kind)],
-        17 | 18 => vec![trap(rng, knobs, mix)],
-        19 | 20 => seesaw(rng, mix),
+        0..17 => vec![draw_simple(rng, knobs, mix, draw_target(rng, knobs), kind)],
+        17 | 18 => vec![draw_trap(rng, knobs, mix)],
+        19 | 20 => draw_repeated_partition(rng, mix),
         21 => {
             let low = rng.log_between(MS, SECOND);
             let high = rng.log_between(10 * MS, 12 * SECOND);
-            let span = mix.span(rng).max(2 * high);
-            subset(rng, 1..=knobs.members, 750_000)
+            let span = mix.draw_duration(rng).max(2 * high);
+            draw_subset(rng, 1..=knobs.members, 750_000)
                 .into_iter()
                 .map(|member| Fault::SlowDisk { who: Who::At(member), sync: (low.min(high), high), span })
                 .collect()
         }
-        22 => vec![damage(rng, knobs, mix)],
-        23 => vec![Fault::Update { who: who(rng, knobs) }; rng.between(1, 3) as usize],
-        24 => vec![burst(rng, mix, who(rng, knobs))],
+        22 => vec![draw_damage(rng, knobs, mix)],
+        23 => vec![Fault::Update { who: draw_target(rng, knobs) }; rng.between(1, 3) as usize],
+        24 => vec![draw_burst(rng, mix, draw_target(rng, knobs))],
         31 | 32 => {
             let fault = if kind == 31 {
-                simple(rng, knobs, mix, who(rng, knobs), 31)
+                draw_simple(rng, knobs, mix, draw_target(rng, knobs), 31)
             } else {
                 // Around one election timeout, so that a held message may or may not be obsolete when it arrives.
-                let who = if rng.chance(500_000) { Who::Follower } else { who(rng, knobs) };
-                hold(rng, who, rng.between(mix.election / 3, mix.election * 3 / 2))
+                let who = if rng.chance(500_000) { Who::Follower } else { draw_target(rng, knobs) };
+                draw_hold(rng, who, rng.between(mix.election / 3, mix.election * 3 / 2))
             };
             vec![burst_during(rng, mix, &fault), fault]
         }
         33 => lagging_follower(rng, knobs, mix),
-        36 => vec![Fault::LoseTables { who: who(rng, knobs), down: mix.down(rng, 2 * SECOND) }],
+        36 => {
+            vec![Fault::LoseTables { who: draw_target(rng, knobs), down: mix.draw_downtime(rng, 2 * SECOND) }]
+        }
         37 => {
             let rounds = rng.log_between(2, 15) as u8;
-            let up = mix.fit(rng, rng.log_between(mix.election / 8, 3 * mix.election));
-            let fault = Fault::CrashLoop { who: who(rng, knobs), rounds, up };
+            let up = mix.fit_into_fault_phase(rng, rng.log_between(mix.election / 8, 3 * mix.election));
+            let fault = Fault::CrashLoop { who: draw_target(rng, knobs), rounds, up };
             vec![burst_during(rng, mix, &fault), fault]
         }
         // These bits of the offset make the nemesis corrupt a backend row.
         38 => vec![Fault::Rot {
-            who: who(rng, knobs),
+            who: draw_target(rng, knobs),
             file: 0,
             offset: (4 << 16) + rng.below(1 << 16),
             mask: 1,
-            down: mix.down(rng, 2 * SECOND),
+            down: mix.draw_downtime(rng, 2 * SECOND),
         }],
-        _ => change(rng, knobs, mix, kind),
+        _ => draw_membership_change(rng, knobs, mix, kind),
     }
 }
 
 /// Draws a fault that corrupts data on a member's disk: bit rot or a misdirected write.
-fn damage(rng: &Rng, knobs: &ClusterSettings, mix: &FaultMix) -> Fault {
-    let who = who(rng, knobs);
-    let down = mix.down(rng, 2 * SECOND);
+fn draw_damage(rng: &Rng, knobs: &ClusterSettings, mix: &FaultMix) -> Fault {
+    let who = draw_target(rng, knobs);
+    let down = mix.draw_downtime(rng, 2 * SECOND);
     let one = rng.below(1 << 20);
     let other = rng.below(1 << 20);
     if rng.chance(300_000) {
@@ -344,9 +346,9 @@ const DIRECTIONS: [(bool, bool); 3] = [(true, true), (true, false), (false, true
 
 /// Draws a single, simple fault of the kind with the number `kind`, such as a crash, a partition or a slow disk. If
 /// that kind has a target, it is `who`.
-fn simple(rng: &Rng, knobs: &ClusterSettings, mix: &FaultMix, who: Who, kind: u64) -> Fault {
-    let span = mix.span(rng);
-    let down = mix.down(rng, 6 * SECOND);
+fn draw_simple(rng: &Rng, knobs: &ClusterSettings, mix: &FaultMix, who: Who, kind: u64) -> Fault {
+    let span = mix.draw_duration(rng);
+    let down = mix.draw_downtime(rng, 6 * SECOND);
     // Members that join get the next addresses.
     let last = knobs.members + if rng.chance(150_000) { 2 } else { 0 };
     let draw_address = || rng.between(1, u64::from(last)) as Address;
@@ -358,13 +360,17 @@ fn simple(rng: &Rng, knobs: &ClusterSettings, mix: &FaultMix, who: Who, kind: u6
         // Some pauses outlast a lease.
         6 => Fault::Pause {
             who,
-            span: if rng.chance(400_000) { mix.fit(rng, rng.log_between(SECOND, 15 * SECOND)) } else { span },
+            span: if rng.chance(400_000) {
+                mix.fit_into_fault_phase(rng, rng.log_between(SECOND, 15 * SECOND))
+            } else {
+                span
+            },
         },
         7 => {
             let (inbound, outbound) = *rng.pick(&DIRECTIONS);
             Fault::Isolate { who, inbound, outbound, span }
         }
-        8 => Fault::Split { side: subset(rng, 1..=last, 500_000), span },
+        8 => Fault::Split { side: draw_subset(rng, 1..=last, 500_000), span },
         9 => Fault::CutLink { from: draw_address(), to: draw_address(), span },
         10 => Fault::Weather { link: bad_link(rng, knobs), span: span * 2 },
         11 => Fault::Stall { who, span },
@@ -384,10 +390,10 @@ fn simple(rng: &Rng, knobs: &ClusterSettings, mix: &FaultMix, who: Who, kind: u6
             rate: rng.between(1_000_000 - knobs.drift_ppm / 2, 1_000_000 + knobs.drift_ppm / 2),
             span: span * 4,
         },
-        16 => hold(rng, who, span),
+        16 => draw_hold(rng, who, span),
         _ => {
             let (inbound, outbound) = *rng.pick(&DIRECTIONS);
-            Fault::Lag { who, inbound, outbound, link: slow(rng, knobs, mix), span }
+            Fault::Lag { who, inbound, outbound, link: draw_slow_link(rng, knobs, mix), span }
         }
     }
 }
@@ -399,7 +405,7 @@ fn disk_operation(rng: &Rng) -> u64 {
 }
 
 /// Draws a fault that holds back the inbound or outbound messages of `who` for `span`.
-fn hold(rng: &Rng, who: Who, span: Micros) -> Fault {
+fn draw_hold(rng: &Rng, who: Who, span: Micros) -> Fault {
     let (inbound, outbound) = *rng.pick(&DIRECTIONS);
     let spread = if rng.chance(400_000) { 0 } else { rng.log_between(MS, span.max(MS)) };
     Fault::Hold { who, inbound, outbound, span, bulk: rng.chance(500_000), spread }
@@ -407,14 +413,14 @@ fn hold(rng: &Rng, who: Who, span: Micros) -> Fault {
 
 /// Draws an unreliable link whose latency varies by up to 1.5 election timeouts, so that messages are heavily
 /// reordered.
-fn slow(rng: &Rng, knobs: &ClusterSettings, mix: &FaultMix) -> Link {
+fn draw_slow_link(rng: &Rng, knobs: &ClusterSettings, mix: &FaultMix) -> Link {
     let delay = (50, rng.log_between(mix.election / 16, mix.election * 3 / 2));
     Link { delay, ..bad_link(rng, knobs) }
 }
 
 /// Draws a fault that repeatedly partitions the current leader from the majority, usually together with a request
 /// burst.
-fn seesaw(rng: &Rng, mix: &FaultMix) -> Vec<Fault> {
+fn draw_repeated_partition(rng: &Rng, mix: &FaultMix) -> Vec<Fault> {
     let fault = Fault::Seesaw {
         rounds: rng.between(2, 5) as u8,
         span: rng.log_between(mix.election, mix.election * 4),
@@ -426,8 +432,8 @@ fn seesaw(rng: &Rng, mix: &FaultMix) -> Vec<Fault> {
 /// Draws faults that make a member, usually a follower, fall behind during a request burst. It then gets the missed
 /// entries or snapshots all at once.
 fn lagging_follower(rng: &Rng, knobs: &ClusterSettings, mix: &FaultMix) -> Vec<Fault> {
-    let span = mix.fit(rng, rng.log_between(mix.election, 8 * mix.election));
-    let who = if rng.chance(700_000) { Who::Follower } else { who(rng, knobs) };
+    let span = mix.fit_into_fault_phase(rng, rng.log_between(mix.election, 8 * mix.election));
+    let who = if rng.chance(700_000) { Who::Follower } else { draw_target(rng, knobs) };
     let mut faults = vec![burst_for(rng, Who::Leader, span)];
     faults.push(if rng.chance(500_000) {
         Fault::Hold {
@@ -452,7 +458,7 @@ fn lagging_follower(rng: &Rng, knobs: &ClusterSettings, mix: &FaultMix) -> Vec<F
 /// lease's TTL. Meanwhile the lease is renewed at other members.
 fn leader_outage(rng: &Rng, mix: &FaultMix) -> Vec<Timed<Fault>> {
     let who = Who::Leader;
-    let after = mix.fit(rng, rng.log_between(300 * MS, 3 * SECOND));
+    let after = mix.fit_into_fault_phase(rng, rng.log_between(300 * MS, 3 * SECOND));
     let span = rng.between(SECOND, 9 * SECOND);
     let what = match rng.below(5) {
         0..3 => Fault::Pause { who, span },
@@ -468,7 +474,7 @@ fn leader_outage(rng: &Rng, mix: &FaultMix) -> Vec<Timed<Fault>> {
 /// Draws a leadership transfer, often with other faults during it. In a quarter of the cases it draws a jump of a wall
 /// clock instead.
 fn leader_transfer(rng: &Rng, knobs: &ClusterSettings, mix: &FaultMix) -> Vec<Fault> {
-    let who = who(rng, knobs);
+    let who = draw_target(rng, knobs);
     if rng.chance(250_000) {
         // From a small NTP step to a whole month.
         let by_ms = rng.log_between(100, *rng.pick(&[100_000, 30 * 86_400_000])) as i64;
@@ -481,22 +487,22 @@ fn leader_transfer(rng: &Rng, knobs: &ClusterSettings, mix: &FaultMix) -> Vec<Fa
     }
     if rng.chance(400_000) {
         // Reorder the messages between the leader and the transferee, while clients keep sending requests.
-        faults.push(burst(rng, mix, Who::Leader));
+        faults.push(draw_burst(rng, mix, Who::Leader));
         let (inbound, outbound) = *rng.pick(&DIRECTIONS);
-        let link = slow(rng, knobs, mix);
-        faults.push(Fault::Lag { who: Who::Leader, inbound, outbound, link, span: mix.span(rng) });
+        let link = draw_slow_link(rng, knobs, mix);
+        faults.push(Fault::Lag { who: Who::Leader, inbound, outbound, link, span: mix.draw_duration(rng) });
     }
-    faults.push(simple(rng, knobs, mix, who, 14));
+    faults.push(draw_simple(rng, knobs, mix, who, 14));
     faults
 }
 
 /// Draws one or two membership changes of the kind with the number `kind` (replace, remove or add), often with a fault
 /// that is triggered while they are in progress.
-fn change(rng: &Rng, knobs: &ClusterSettings, mix: &FaultMix, kind: u64) -> Vec<Fault> {
-    let down = mix.down(rng, 6 * SECOND);
+fn draw_membership_change(rng: &Rng, knobs: &ClusterSettings, mix: &FaultMix, kind: u64) -> Vec<Fault> {
+    let down = mix.draw_downtime(rng, 6 * SECOND);
     let draw_change = || match kind {
-        25 | 26 => Fault::Replace { who: who(rng, knobs), learner: rng.chance(500_000), down },
-        27 => Fault::Leave { who: who(rng, knobs), linger: rng.log_between(1, 10 * SECOND) },
+        25 | 26 => Fault::Replace { who: draw_target(rng, knobs), learner: rng.chance(500_000), down },
+        27 => Fault::Leave { who: draw_target(rng, knobs), linger: rng.log_between(1, 10 * SECOND) },
         _ => match rng.below(3) {
             0 | 1 => Fault::Join { learner: true, promote: rng.chance(800_000) },
             _ => Fault::Join { learner: false, promote: false },
@@ -525,16 +531,16 @@ fn change(rng: &Rng, knobs: &ClusterSettings, mix: &FaultMix, kind: u64) -> Vec<
     faults
 }
 
-fn trap(rng: &Rng, knobs: &ClusterSettings, mix: &FaultMix) -> Fault {
+fn draw_trap(rng: &Rng, knobs: &ClusterSettings, mix: &FaultMix) -> Fault {
     let skip = if rng.chance(700_000) { 0 } else { rng.log_between(1, 20) };
     trap_on(rng, knobs, mix, *rng.pick(&Moment::ALL), skip)
 }
 
 /// Draws a trap: a fault that is injected shortly after an event of the kind `on`, once `skip` such events have passed.
 fn trap_on(rng: &Rng, knobs: &ClusterSettings, mix: &FaultMix, on: Moment, skip: u64) -> Fault {
-    let who = if rng.chance(600_000) { Who::Struck } else { who(rng, knobs) };
+    let who = if rng.chance(600_000) { Who::Struck } else { draw_target(rng, knobs) };
     // Mostly crashes; otherwise faults that separate a member from the others.
-    let what = Box::new(following(rng, knobs, mix, who, &[0, 1, 1, 1, 3, 6, 7, 7, 11, 16, 31]));
+    let what = Box::new(draw_follow_up(rng, knobs, mix, who, &[0, 1, 1, 1, 3, 6, 7, 7, 11, 16, 31]));
     Fault::Trap { on, skip, after: rng.log_between(1, 200 * MS), what }
 }
 
@@ -545,7 +551,7 @@ fn bad_link(rng: &Rng, knobs: &ClusterSettings) -> Link {
         delay: (50, rng.log_between(1_000, knobs.tick_ms * MS * 3)),
         late: link_rate(rng, 500_000, 200_000),
         echoes: link_rate(rng, 300_000, 500_000),
-        echo_after: echo_after(rng, knobs.election()),
+        echo_after: echo_after(rng, knobs.election_timeout()),
         ..Link::default()
     }
 }

@@ -48,11 +48,11 @@ impl Swarm {
     /// Draws the full-size plan for `seed`, with many keys, features and kinds of faults.
     pub fn plan(&self, seed: u64) -> Plan {
         let rng = Rng::of(seed, "plan");
-        let mut knobs = knobs(&rng, self.members);
+        let mut knobs = draw_settings(&rng, self.members);
         if !self.fair_weather {
             knobs.tuning = tuning::tuning(&Rng::of(seed, "tuning"));
-            threads(&Rng::of(seed, "threads"), &mut knobs);
-            frequent_progress(&Rng::of(seed, "progress"), &mut knobs);
+            draw_thread_settings(&Rng::of(seed, "threads"), &mut knobs);
+            maybe_shorten_progress_interval(&Rng::of(seed, "progress"), &mut knobs);
         }
 
         let operators = Rng::of(seed, "operators");
@@ -123,7 +123,7 @@ impl Swarm {
             sync: USUAL_DISK,
             keeper: USUAL_DISK,
             drift_ppm: 0,
-            ..knobs(&rng, members)
+            ..draw_settings(&rng, members)
         };
         let plan = Plan { seed, knobs, faults: Vec::new(), clients: Vec::new(), calm_from: 0 };
         Scenario::new(plan, [ScenarioOption::ArchiveLife])
@@ -134,7 +134,7 @@ impl Swarm {
     pub(crate) fn filling_disks(&self, seed: u64) -> Scenario {
         let rng = Rng::of(seed, "settings for filling disks");
         let members = if self.members > 0 { self.members } else { *rng.pick(&[1, 2, 3, 3, 3, 3, 3, 5]) };
-        let usual = knobs(&rng, members);
+        let usual = draw_settings(&rng, members);
         let mut knobs = ClusterSettings {
             tick_ms: 100,
             link: Link { delay: usual.link.delay, ..Link::default() },
@@ -171,7 +171,7 @@ impl Swarm {
     pub fn dense(&self, seed: u64) -> Scenario {
         let rng = Rng::of(seed, "dense");
         let members = if self.members > 0 { self.members } else { *rng.pick(&[1, 1, 1, 3, 3]) };
-        dense::scenario(&rng, seed, knobs(&rng, members), !self.fair_weather)
+        dense::scenario(&rng, seed, draw_settings(&rng, members), !self.fair_weather)
     }
 
     /// Returns the consensus scenario for `seed`: a short run that stresses Raft, membership and storage, with a light
@@ -179,14 +179,14 @@ impl Swarm {
     pub(crate) fn consensus(&self, seed: u64) -> Scenario {
         let rng = Rng::of(seed, "consensus");
         let members = if self.members > 0 { self.members } else { *rng.pick(&[1, 2, 3, 3, 3, 3, 3, 5]) };
-        consensus::scenario(&rng, seed, knobs(&rng, members), !self.fair_weather)
+        consensus::scenario(&rng, seed, draw_settings(&rng, members), !self.fair_weather)
     }
 
     /// Returns a scenario that is rerun with a power loss at each disk operation of one procedure. `turn % 4` selects
     /// the procedure: a snapshot install, a repair, a forced start, or a takeover and a restore.
     pub fn power_losses(&self, seed: u64, turn: u64) -> Scenario {
         let rng = Rng::of(seed, "power losses");
-        recoveries::scenario(&rng, seed, turn, knobs(&rng, 3))
+        recoveries::scenario(&rng, seed, turn, draw_settings(&rng, 3))
     }
 
     /// Returns the tiny scenario for `seed`: a short run in which all clients use one feature and contend for the same
@@ -195,7 +195,7 @@ impl Swarm {
         let rng = Rng::of(seed, "tiny");
         let members =
             if self.members > 0 { self.members } else { *rng.pick(&[1, 1, 1, 2, 3, 3, 3, 3, 3, 5]) };
-        let mut knobs = knobs(&rng, members);
+        let mut knobs = draw_settings(&rng, members);
         knobs.tuning = tuning::tuning(&rng);
         let mut scenario = tiny::scenario(&rng, seed, knobs, self.stormy);
         let plan = &mut scenario.plan;
@@ -217,7 +217,7 @@ impl Swarm {
     }
 }
 
-fn knobs(rng: &Rng, members: u32) -> ClusterSettings {
+fn draw_settings(rng: &Rng, members: u32) -> ClusterSettings {
     let tick_ms = *rng.pick(&[10, 50, 100, 100]);
     let sync = (rng.log_between(50, 1_000), rng.log_between(1_000, 20_000));
     // Some logs are so short that a slightly lagging follower needs a snapshot.
@@ -277,20 +277,20 @@ fn knobs(rng: &Rng, members: u32) -> ClusterSettings {
 }
 
 /// Draws how often members' threads are preempted, and whether backend reads are slow, and stores both in `knobs`.
-fn threads(rng: &Rng, knobs: &mut ClusterSettings) {
+fn draw_thread_settings(rng: &Rng, knobs: &mut ClusterSettings) {
     let (chance, span_max) = *rng.pick(&[(20_000, 400 * MS), (200_000, 50 * MS), (1_000_000, 5 * MS)]);
     if rng.chance(600_000) {
         knobs.stops = (chance, rng.log_between(MS, span_max));
     }
     if rng.chance(150_000) {
-        slow_rows(rng, knobs);
+        slow_down_rows(rng, knobs);
     }
 }
 
 /// Changes `knobs` so that a small store behaves like a large one: ranges are read in small chunks, no values are
 /// cached, and each backend row is slow to read. Reading all keys can then take longer than an election timeout.
-fn slow_rows(rng: &Rng, knobs: &mut ClusterSettings) {
-    knobs.read = rng.between(knobs.election() / 400, knobs.election() / 100);
+fn slow_down_rows(rng: &Rng, knobs: &mut ClusterSettings) {
+    knobs.read = rng.between(knobs.election_timeout() / 400, knobs.election_timeout() / 100);
     let tuning = &mut knobs.tuning;
     tuning.values_bytes_max = 1;
     tuning.unread_bytes_max = 1;
@@ -298,7 +298,7 @@ fn slow_rows(rng: &Rng, knobs: &mut ClusterSettings) {
 }
 
 /// In some runs, shortens the interval of watch progress notifications to about one Raft tick or less.
-fn frequent_progress(rng: &Rng, knobs: &mut ClusterSettings) {
+fn maybe_shorten_progress_interval(rng: &Rng, knobs: &mut ClusterSettings) {
     if rng.chance(150_000) {
         // A lagging watch task must keep up with the notifications, or events wait behind a full queue of them.
         knobs.watch_progress_ms = rng.log_between(1, 2 * knobs.tick_ms).max(4 * knobs.lag.1 / MS);
@@ -306,7 +306,7 @@ fn frequent_progress(rng: &Rng, knobs: &mut ClusterSettings) {
 }
 
 /// Returns a random subset of `items` in their order. Each is included with `chance` in a million.
-fn subset<T>(rng: &Rng, items: impl IntoIterator<Item = T>, chance: u32) -> Vec<T> {
+fn draw_subset<T>(rng: &Rng, items: impl IntoIterator<Item = T>, chance: u32) -> Vec<T> {
     let mut chosen = Vec::new();
     for item in items {
         if rng.chance(chance) {

@@ -76,8 +76,8 @@ fn change_steps(rng: &Rng, plan: &mut Plan) {
     let client = rng.below(plan.clients.len() as u64) as usize;
     let mut added = match rng.below(4) {
         0 => Vec::new(),
-        1 => chunk(rng, &clients(rng, &plan.knobs, plan.calm_from, 100)),
-        _ => chunk(rng, &plan.clients),
+        1 => draw_consecutive_steps(rng, &clients(rng, &plan.knobs, plan.calm_from, 100)),
+        _ => draw_consecutive_steps(rng, &plan.clients),
     };
     let Some(steps) = plan.clients.get_mut(client) else { return };
     if rng.chance(500_000) {
@@ -94,7 +94,7 @@ fn change_steps(rng: &Rng, plan: &mut Plan) {
 }
 
 /// Returns a random sequence of at most `CHUNK_MAX` consecutive steps from one of the `clients`.
-fn chunk(rng: &Rng, clients: &[Vec<Step>]) -> Vec<Step> {
+fn draw_consecutive_steps(rng: &Rng, clients: &[Vec<Step>]) -> Vec<Step> {
     let client = rng.below(clients.len() as u64) as usize;
     let steps = clients.get(client).map(Vec::as_slice).unwrap_or_default();
     let from = rng.below(steps.len() as u64) as usize;

@@ -36,10 +36,10 @@ pub(super) fn add(scenario: &mut Scenario, has_faults: bool) {
     }
     let mut steps = Vec::new();
     if plan.knobs.auth {
-        steps.extend(users(plan));
+        steps.extend(take_user_setup(plan));
     }
     if rng.chance(700_000) {
-        steps.extend(history(&rng));
+        steps.extend(draw_writes(&rng));
     }
     if rng.chance(150_000) {
         steps.extend([PrologueStep::ChangeQuota, PrologueStep::ChangeQuota]);
@@ -48,15 +48,15 @@ pub(super) fn add(scenario: &mut Scenario, has_faults: bool) {
     // lasts into the fault phase.
     let leases_at = if rng.chance(500_000) { steps.len() } else { usize::MAX };
     if has_faults {
-        steps.extend((0..rng.below(3)).map(|_| past(&rng, &plan.knobs)));
+        steps.extend((0..rng.below(3)).map(|_| draw_divergent_past(&rng, &plan.knobs)));
     }
     if rng.chance(600_000) {
         let position = leases_at.min(steps.len());
-        let remaining = duration(&steps[position..], &plan.knobs) + plan.calm_from;
-        steps.splice(position..position, leases(&rng, remaining));
+        let remaining = estimate_duration(&steps[position..], &plan.knobs) + plan.calm_from;
+        steps.splice(position..position, draw_leases(&rng, remaining));
     }
 
-    let delay = plan.knobs.election() + duration(&steps, &plan.knobs);
+    let delay = plan.knobs.election_timeout() + estimate_duration(&steps, &plan.knobs);
     plan.postpone(delay);
     for task in &mut scenario.tasks {
         task.at += delay;
@@ -65,17 +65,17 @@ pub(super) fn add(scenario: &mut Scenario, has_faults: bool) {
         let join = Fault::Join { learner: rng.chance(700_000), promote: true };
         plan.faults.insert(0, Timed { at: delay, what: join });
     }
-    scenario.prologue = Prologue { age: age(&rng, plan), steps };
+    scenario.prologue = Prologue { age: draw_age(&rng, plan), steps };
 }
 
 /// Estimates the time that `steps` take.
-fn duration(steps: &[PrologueStep], knobs: &ClusterSettings) -> Micros {
+fn estimate_duration(steps: &[PrologueStep], knobs: &ClusterSettings) -> Micros {
     steps
         .iter()
         .map(|step| match step {
             PrologueStep::Request { .. } | PrologueStep::ChangeQuota => knobs.write_time(),
-            PrologueStep::Fault { fault, .. } => fault.span() + knobs.election(),
-            PrologueStep::RollBack { .. } => 3 * knobs.election(),
+            PrologueStep::Fault { fault, .. } => fault.span() + knobs.election_timeout(),
+            PrologueStep::RollBack { .. } => 3 * knobs.election_timeout(),
         })
         .sum()
 }
@@ -90,7 +90,7 @@ fn put(key: u8, size: u32, lease: Option<u8>) -> Action {
 
 /// Takes the setup of users and roles from the plan's administrator, and adds the [`OWNERS`]. Each of those then reads
 /// its key, for which it gets a token.
-fn users(plan: &mut Plan) -> Vec<PrologueStep> {
+fn take_user_setup(plan: &mut Plan) -> Vec<PrologueStep> {
     let Some(admin) = plan.clients.last_mut() else { return Vec::new() };
     let Some(enable) = admin.iter().position(|step| step.action == Action::Auth(AuthStep::Enable)) else {
         return Vec::new();
@@ -125,7 +125,7 @@ fn users(plan: &mut Plan) -> Vec<PrologueStep> {
 }
 
 /// Draws writes of the keys that the plan's clients use and of further keys, with a compaction among them.
-fn history(rng: &Rng) -> Vec<PrologueStep> {
+fn draw_writes(rng: &Rng) -> Vec<PrologueStep> {
     let size = *rng.pick(&[0, 0, 100, 1_000]);
     let own_keys = rng.log_between(1, 12) as u8;
     let mut actions: Vec<Action> =
@@ -153,7 +153,7 @@ fn history(rng: &Rng) -> Vec<PrologueStep> {
 
 /// Draws the leases of the plan's first two slots. The first gets the keys of both [`OWNERS`], which only root can
 /// attach to one lease. They last for most of the time `remaining`.
-fn leases(rng: &Rng, remaining: Micros) -> Vec<PrologueStep> {
+fn draw_leases(rng: &Rng, remaining: Micros) -> Vec<PrologueStep> {
     let draw_ttl = || 1 + (rng.between(remaining / 2, remaining) / SECOND) as i64;
     let mut actions =
         vec![Action::Grant { lease: 0, ttl: draw_ttl() }, put(0, 0, Some(0)), put(1, 0, Some(0))];
@@ -165,7 +165,7 @@ fn leases(rng: &Rng, remaining: Micros) -> Vec<PrologueStep> {
 }
 
 /// Draws a step after which one member has another past than its peers.
-fn past(rng: &Rng, knobs: &ClusterSettings) -> PrologueStep {
+fn draw_divergent_past(rng: &Rng, knobs: &ClusterSettings) -> PrologueStep {
     let needs_snapshot = knobs.snapshot_entries + knobs.catchup_entries + 2;
     let writes = rng.between(needs_snapshot / 2, 2 * needs_snapshot).min(MISSED_WRITES_MAX) as u32;
     let span = (u64::from(writes) * knobs.write_time() / 2).max(10 * MS);
@@ -177,7 +177,7 @@ fn past(rng: &Rng, knobs: &ClusterSettings) -> PrologueStep {
     let fault = match rng.below(10) {
         0 => return PrologueStep::RollBack { writes },
         // The old leader keeps uncommitted entries of its term.
-        1 => isolate(Who::Leader, 3 * knobs.election() + span),
+        1 => isolate(Who::Leader, 3 * knobs.election_timeout() + span),
         2 => Fault::MoveLeader { to: rng.between(1, knobs.members.into()) as u32 },
         3..=5 => isolate(Who::Follower, span),
         6 | 7 => Fault::DiskError {
@@ -202,7 +202,7 @@ fn near_boundary(rng: &Rng, distance: u64) -> u64 {
 }
 
 /// Draws counters and clocks that are about to cross a boundary, or are merely large.
-fn age(rng: &Rng, plan: &Plan) -> Age {
+fn draw_age(rng: &Rng, plan: &Plan) -> Age {
     let mut age = Age::default();
     if rng.chance(300_000) {
         let ten_years_ms = 10 * 365 * 24 * 3_600_000;

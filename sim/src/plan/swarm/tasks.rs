@@ -21,12 +21,12 @@ pub(super) fn add(scenario: &mut Scenario, has_faults: bool) {
         schedule(scenario, any_time, Task::CloseWatch { who: any_member });
     }
     if rng.chance(60_000) {
-        let timeout = rng.between(4 * knobs.write_time(), 4 * knobs.write_time() + knobs.election());
+        let timeout = rng.between(4 * knobs.write_time(), 4 * knobs.write_time() + knobs.election_timeout());
         schedule(scenario, begin, Task::AbandonLock { who: any_member, timeout });
     }
     if rng.chance(80_000) {
         // The holder leaves while the waiter joins the queue, reads it or begins to watch, or some time later.
-        let held_for = rng.below(*rng.pick(&[3 * knobs.write_time(), knobs.election()]));
+        let held_for = rng.below(*rng.pick(&[3 * knobs.write_time(), knobs.election_timeout()]));
         let at = rng.between(begin, scenario.plan.calm_from);
         let is_election = rng.chance(500_000);
         schedule(scenario, at, Task::AwaitLock { who: any_member, held_for, is_election });
@@ -45,18 +45,18 @@ fn add_faults(rng: &Rng, scenario: &mut Scenario, begin: Micros, any_time: Micro
     let knobs = scenario.plan.knobs.clone();
     if rng.chance(55_000) {
         // A member takes a tick for late only after an election timeout, by a clock that may be slow.
-        let span = 2 * knobs.election() + rng.between(SECOND, 2 * SECOND);
+        let span = 2 * knobs.election_timeout() + rng.between(SECOND, 2 * SECOND);
         schedule(scenario, any_time, Task::PauseAll { span });
-        extend_fault_phase(scenario, any_time + span + knobs.election());
+        extend_fault_phase(scenario, any_time + span + knobs.election_timeout());
     }
     let outlasts_checkpoints = scenario.plan.calm_from >= begin + 3 * SECOND;
     if knobs.has_frequent_lease_checkpoints() && outlasts_checkpoints && rng.chance(600_000) {
         age_a_lease(rng, scenario, begin);
     }
     if can_list_spare_url(scenario) && rng.chance(400_000) {
-        let down = rng.between(knobs.election(), 3 * knobs.election());
+        let down = rng.between(knobs.election_timeout(), 3 * knobs.election_timeout());
         schedule(scenario, any_time, Task::ListSparePeerUrl { who: Who::Follower, down });
-        extend_fault_phase(scenario, any_time + down + knobs.election());
+        extend_fault_phase(scenario, any_time + down + knobs.election_timeout());
     }
     if knobs.members >= 2 && rng.chance(60_000) {
         schedule(scenario, any_time, Task::ForwardUnknownOperation);
@@ -106,7 +106,7 @@ fn age_a_lease(rng: &Rng, scenario: &mut Scenario, begin: Micros) {
     let crash = Fault::Crash { who: Who::Leader, power: rng.chance(500_000), down: MS };
     let change = if plan.knobs.members > 1 && rng.chance(600_000) { Fault::MoveLeader { to } } else { crash };
     plan.faults.push(Timed { at, what: change });
-    plan.calm_from += 3 * plan.knobs.election();
+    plan.calm_from += 3 * plan.knobs.election_timeout();
     let after_faults = *rng.pick(&[0, 20 * SECOND]);
     let span = plan.calm_from + after_faults - begin;
     schedule(scenario, begin, Task::AgeLease { span });
@@ -115,7 +115,7 @@ fn age_a_lease(rng: &Rng, scenario: &mut Scenario, begin: Micros) {
 /// Schedules clients that stay at one member, and failures of that member's links which make it relay or redirect.
 fn degrade_an_endpoint(rng: &Rng, scenario: &mut Scenario, begin: Micros) {
     let knobs = scenario.plan.knobs.clone();
-    let election = knobs.election();
+    let election = knobs.election_timeout();
     let who = Who::At(rng.between(1, knobs.members.into()) as Address);
     let mut end = begin;
     let mut at = begin + rng.below(election);

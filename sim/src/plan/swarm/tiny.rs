@@ -21,7 +21,7 @@ pub(super) fn scenario(rng: &Rng, seed: u64, mut knobs: ClusterSettings, stormy:
     knobs.auth = feature == Feature::Auth;
     shrink_limits(rng, &mut knobs);
     knobs.certified = u32::from(knobs.auth && rng.chance(300_000));
-    let election = knobs.election();
+    let election = knobs.election_timeout();
     // Leases last at least a second, and have to expire while clients still use them.
     let busy = match feature {
         Feature::Leases | Feature::Turns => rng.between(2_000_000, 4_000_000),

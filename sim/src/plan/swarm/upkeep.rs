@@ -38,7 +38,7 @@ pub fn work(rng: &Rng, knobs: &ClusterSettings, calm_from: Micros) -> Vec<Timed<
         if at >= calm_from {
             return work;
         }
-        let who = faults::who(rng, knobs);
+        let who = faults::draw_target(rng, knobs);
         let down = rng.log_between(10 * MS, 3 * SECOND).min(calm_from / 3);
         match rng.pick(&kinds) {
             0 => {

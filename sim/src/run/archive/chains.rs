@@ -37,7 +37,7 @@ fn list_intact<H: Host>(bucket: &Bucket<H>) -> Vec<Listed> {
 
 /// Returns the timelines written by the cluster that `bucket` belongs to, without the objects that an injected fault
 /// has damaged.
-pub(super) fn intact<H: Host>(bucket: &Bucket<H>) -> Vec<Timeline> {
+pub(super) fn intact_timelines<H: Host>(bucket: &Bucket<H>) -> Vec<Timeline> {
     let mut listing = list_intact(bucket);
     let notes = bucket.notes();
     let own: Vec<String> = notes
@@ -144,7 +144,7 @@ fn lost_by_removal(
 /// Fails the run if a timeline of `bucket`'s cluster has a gap without a legitimate cause, or if the cluster began a
 /// further timeline without one.
 pub(super) fn judge_continuity<H: Host>(cluster: &SimCluster<H>, bucket: &Bucket<H>) {
-    for (nth, timeline) in intact(bucket).iter().enumerate() {
+    for (nth, timeline) in intact_timelines(bucket).iter().enumerate() {
         judge_gaps(cluster, bucket, timeline, nth > 0);
     }
 }

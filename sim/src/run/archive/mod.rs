@@ -22,7 +22,7 @@ use kontiki::wire::etcdserverpb as pb;
 
 pub(super) use self::total_loss::lose_all_disks;
 use self::{
-    chains::{catalog, intact, judge_continuity, watch_removals},
+    chains::{catalog, intact_timelines, judge_continuity, watch_removals},
     restores::{restore_despite_damage, restore_some},
 };
 use super::liveness::{CHECK_TIMEOUT, live_voters};
@@ -74,7 +74,7 @@ pub(super) async fn examine<H: Host>(cluster: &SimCluster<H>, plan: &Plan) {
     let voters = live_voters(cluster);
     let Some(member) = voters.iter().copied().find(|member| bucket.is_used_by(*member)) else { return };
     let client = Client::new(cluster.clone(), 912, CHECK_TIMEOUT).as_root();
-    if !catches_up(cluster, &bucket, &client, member, RECOVERS_WITHIN).await {
+    if !check_catches_up(cluster, &bucket, &client, member, RECOVERS_WITHIN).await {
         return;
     }
 
@@ -91,7 +91,7 @@ pub(super) async fn examine<H: Host>(cluster: &SimCluster<H>, plan: &Plan) {
     // The uploading member may apply the write later than the one that has acknowledged it.
     let follower_slack = if leader_uploads { 0 } else { CHECK_TIMEOUT };
     let slack = 10 * bucket::USUAL_LATENCY.1 + plan.knobs.lag.1 + follower_slack;
-    catches_up(cluster, &bucket, &client, member, lags * lag + slack).await;
+    check_catches_up(cluster, &bucket, &client, member, lags * lag + slack).await;
     cluster.probe.count("archive: caught up");
 
     judge_continuity(cluster, &bucket);
@@ -104,7 +104,7 @@ pub(super) async fn examine<H: Host>(cluster: &SimCluster<H>, plan: &Plan) {
 
 /// Writes through `member`, and fails the run unless the archive contains that write after at most `within`. Returns
 /// whether it does; `false` also if the write itself fails.
-async fn catches_up<H: Host>(
+async fn check_catches_up<H: Host>(
     cluster: &SimCluster<H>,
     bucket: &Bucket<H>,
     client: &Client<H>,
@@ -119,7 +119,7 @@ async fn catches_up<H: Host>(
     judge::judged!("archive/lag");
     let until = cluster.host.now() + within;
     loop {
-        let newest = intact(bucket).pop();
+        let newest = intact_timelines(bucket).pop();
         let end = newest.and_then(|timeline| timeline.chains().pop()).map(|chain| chain.to.revision.0);
         if end >= Some(revision) {
             return true;

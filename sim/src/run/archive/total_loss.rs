@@ -9,7 +9,7 @@ use kontiki::{
     wire::etcdserverpb as pb,
 };
 
-use super::{POLL_INTERVAL, chains::intact, restores::Restoration};
+use super::{POLL_INTERVAL, chains::intact_timelines, restores::Restoration};
 use crate::{
     base::{rng::Rng, units::Micros},
     clients::client::Client,
@@ -30,7 +30,7 @@ const SERVES_WITHIN: Micros = 90_000_000;
 /// Checks that it serves that revision and backs up to the same store. This must be the run's last step.
 pub(in crate::run) async fn lose_all_disks<H: Host>(cluster: &SimCluster<H>, plan: &Plan) {
     let Some(bucket) = cluster.bucket() else { return };
-    let Some(timeline) = intact(&bucket).pop() else { return };
+    let Some(timeline) = intact_timelines(&bucket).pop() else { return };
     let Some(chain) = timeline.chains().pop() else { return };
     for member in cluster.addresses() {
         cluster.give_up(member);
@@ -109,7 +109,10 @@ async fn serve_and_back_up<H: Host>(
         new.host.sleep(POLL_INTERVAL).await;
     }
     let written = new.handle(1)?.header().revision;
-    while !intact(bucket).iter().any(|timeline| timeline.id.number > old && reaches(timeline, written)) {
+    while !intact_timelines(bucket)
+        .iter()
+        .any(|timeline| timeline.id.number > old && reaches(timeline, written))
+    {
         new.host.sleep(POLL_INTERVAL).await;
     }
     None

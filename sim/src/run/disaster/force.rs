@@ -128,7 +128,7 @@ impl<H: Host> Disaster<'_, H> {
         self.outer.probe.count("disaster: forced beside the others");
         self.cluster.crash(survivor, End::Kill);
         let before = self.writes;
-        self.work(SECOND).await?;
+        self.write_and_check(SECOND).await?;
         Ok((before + 1..=self.writes).map(contents::key).collect())
     }
 }

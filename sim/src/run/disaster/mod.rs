@@ -158,7 +158,7 @@ pub(super) async fn run<H: Host>(outer: &SimCluster<H>, plan: &Plan) {
         may_lose_writes: false,
         may_have_forked: false,
     };
-    if let Err(violation) = disaster.rounds(&faults).await {
+    if let Err(violation) = disaster.run_rounds(&faults).await {
         outer.fail(violation);
     }
     for failure in cluster.take_failures() {
@@ -194,7 +194,7 @@ fn offset_in_extent(extent: &[u8], segment_name: &str) -> Option<u64> {
 }
 
 impl<H: Host> Disaster<'_, H> {
-    async fn rounds(&mut self, faults: &[Fault]) -> Result<(), String> {
+    async fn run_rounds(&mut self, faults: &[Fault]) -> Result<(), String> {
         self.recover().await?;
         let rounds = if self.outer.has(ScenarioOption::Dense) {
             self.rng.between(0, SHORT_ROUNDS_MAX)
@@ -206,12 +206,12 @@ impl<H: Host> Disaster<'_, H> {
                 && (self.backup.is_none() || self.rng.chance(300_000))
             {
                 self.backup = self.cluster.backup(*member);
-                self.work(SECOND).await?;
+                self.write_and_check(SECOND).await?;
             }
             self.stop_some().await;
-            self.work(0).await?;
+            self.write_and_check(0).await?;
             self.inject(*self.rng.pick(faults)).await?;
-            self.work(self.rng.between(SECOND, 8 * SECOND)).await?;
+            self.write_and_check(self.rng.between(SECOND, 8 * SECOND)).await?;
             self.unaware.retain(|member| !self.cluster.take_noticed_loss(*member));
             self.may_lose_writes |= !self.unaware.is_empty();
             self.cluster.allow_fork(self.may_lose_writes || self.may_have_forked);
@@ -219,7 +219,7 @@ impl<H: Host> Disaster<'_, H> {
             for member in self.draw_members() {
                 self.start(member);
             }
-            self.work(self.rng.log_between(SECOND, OUTAGE_MAX)).await?;
+            self.write_and_check(self.rng.log_between(SECOND, OUTAGE_MAX)).await?;
             if !self.recover().await? {
                 return Ok(());
             }
@@ -229,7 +229,7 @@ impl<H: Host> Disaster<'_, H> {
 
     /// Decides at random whether a fault should use an unusual variant this time. Always `false` without
     /// `ScenarioOption::VariedFaults`.
-    fn varies(&self) -> bool {
+    fn draws_variant(&self) -> bool {
         self.outer.has(ScenarioOption::VariedFaults) && self.rng.chance(400_000)
     }
 
@@ -238,7 +238,7 @@ impl<H: Host> Disaster<'_, H> {
         let mut members = self.cluster.addresses();
         let all = members.len() as u64;
         members.rotate_left(self.rng.below(all) as usize);
-        if self.varies() {
+        if self.draws_variant() {
             members.sort_by_cached_key(|_| self.rng.bits());
         }
         members.truncate(self.rng.log_between(1, all) as usize);
@@ -256,7 +256,7 @@ impl<H: Host> Disaster<'_, H> {
         if self.cluster.runs(member) {
             return;
         }
-        if self.forced == Some(member) && self.varies() {
+        if self.forced == Some(member) && self.draws_variant() {
             self.note(member, "it restarts with --force-new-cluster".into());
             self.outer.probe.count("disaster: restart with the flag");
             let is_damaged = self.damaged.contains(&member);
@@ -303,7 +303,7 @@ impl<H: Host> Disaster<'_, H> {
 
     async fn inject(&mut self, fault: Fault) -> Result<(), String> {
         let cluster = self.cluster.clone();
-        let options = self.cluster.integrity();
+        let options = self.cluster.integrity_options();
         let mut members = self.draw_members();
         let mut is_cold = false;
         match fault {
@@ -349,7 +349,7 @@ impl<H: Host> Disaster<'_, H> {
             self.start(member);
         }
         if fault == Fault::AppliedLogRots {
-            self.work(2 * options.check_interval.as_micros() as Micros + 5 * SECOND).await?;
+            self.write_and_check(2 * options.check_interval.as_micros() as Micros + 5 * SECOND).await?;
         }
         if is_cold {
             self.keep_writing().await?;
@@ -408,7 +408,7 @@ impl<H: Host> Disaster<'_, H> {
         };
         let masks = match fault {
             Fault::LogLosesItsEnd => bytes[from..=last].to_vec(),
-            _ if self.varies() => {
+            _ if self.draws_variant() => {
                 let length = self.rng.log_between(1, 512).min(vouched.saturating_sub(from as u64).max(1));
                 (0..length).map(|_| self.rng.between(1, 255) as u8).collect()
             }
@@ -461,7 +461,7 @@ impl<H: Host> Disaster<'_, H> {
             }
             self.cluster.host.sleep(SECOND).await;
             if self.write().await {
-                self.work(5 * SECOND).await?;
+                self.write_and_check(5 * SECOND).await?;
                 return Ok(true);
             }
         }
@@ -480,7 +480,7 @@ impl<H: Host> Disaster<'_, H> {
 
     /// Writes to the cluster and checks what all members serve, repeatedly for `span` and at least once. Returns the
     /// first violation.
-    async fn work(&mut self, span: Micros) -> Result<(), String> {
+    async fn write_and_check(&mut self, span: Micros) -> Result<(), String> {
         let until = self.cluster.host.now() + span;
         loop {
             for _ in 0..self.rng.log_between(1, 8) {

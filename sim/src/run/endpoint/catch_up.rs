@@ -57,7 +57,7 @@ impl<H: Host> Check<'_, H> {
         }
     }
 
-    pub(super) async fn member_catches_up(&self) -> Option<()> {
+    pub(super) async fn check_member_catches_up(&self) -> Option<()> {
         let has_bandwidth_limits =
             self.cluster.host.has_wire() || !self.cluster.has(ScenarioOption::Transport);
         if !has_bandwidth_limits {

@@ -10,7 +10,7 @@ const KEY: &str = "endpoint/order";
 impl<H: Host> Check<'_, H> {
     /// Loses a follower's write on a cut link to the leader. Checks that a later write at that follower is relayed, and
     /// succeeds before the lost write times out.
-    pub(super) async fn lost_write_holds_no_other(&self) -> Option<()> {
+    pub(super) async fn check_lost_write_blocks_no_other(&self) -> Option<()> {
         let member = self.follower_that_can_relay()?;
         self.put(member, KEY, "first").await?;
         if self.election > REQUEST_TIMEOUT / 5 {

@@ -39,18 +39,18 @@ pub(super) async fn examine<H: Host>(cluster: &SimCluster<H>, plan: &Plan, which
         cluster,
         client: Client::new(cluster.clone(), CLIENT, CALL_TIMEOUT).as_root(),
         rng: Rng::of(plan.seed, &format!("endpoint {which:?}")),
-        election: plan.knobs.election(),
+        election: plan.knobs.election_timeout(),
         leader,
         followers: voters.iter().copied().filter(|voter| *voter != leader).collect(),
     };
     let member = *check.rng.pick(&voters);
     let finished = match which {
-        EndpointCheck::LostWrite => check.lost_write_holds_no_other().await,
-        EndpointCheck::CatchUp => check.member_catches_up().await,
+        EndpointCheck::LostWrite => check.check_lost_write_blocks_no_other().await,
+        EndpointCheck::CatchUp => check.check_member_catches_up().await,
         EndpointCheck::GracefulStop => check.stop_delivers_responses().await,
-        EndpointCheck::Flood => check.small_write_passes_a_flood(member).await,
-        EndpointCheck::FloodOnSlowDisks => check.slow_disks_refuse_no_flood(member).await,
-        EndpointCheck::FrozenReaders => check.frozen_readers_delay_no_other(member).await,
+        EndpointCheck::Flood => check.check_small_write_passes_a_flood(member).await,
+        EndpointCheck::FloodOnSlowDisks => check.check_slow_disks_refuse_no_flood(member).await,
+        EndpointCheck::FrozenReaders => check.check_frozen_readers_delay_no_other(member).await,
     };
     Exemption::UnfinishedCheck.applies(finished.is_none());
 }

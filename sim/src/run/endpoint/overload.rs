@@ -96,7 +96,7 @@ impl<H: Host> Check<'_, H> {
         self.client.call(member, txn).await
     }
 
-    pub(super) async fn small_write_passes_a_flood(&self, member: Address) -> Option<()> {
+    pub(super) async fn check_small_write_passes_a_flood(&self, member: Address) -> Option<()> {
         let usual = self.put_compared_keys(member).await?;
         let ended = AtomicUsize::new(0);
         let heavy = (0..FLOOD_WRITES).map(|number| {
@@ -125,7 +125,7 @@ impl<H: Host> Check<'_, H> {
         Some(())
     }
 
-    pub(super) async fn slow_disks_refuse_no_flood(&self, member: Address) -> Option<()> {
+    pub(super) async fn check_slow_disks_refuse_no_flood(&self, member: Address) -> Option<()> {
         self.put_compared_keys(member).await?;
         for voter in self.voters() {
             if let Some(pace) = self.cluster.pace(voter) {
@@ -167,7 +167,7 @@ impl<H: Host> Check<'_, H> {
 
     /// Checks that one client that stops reading its responses delays no other client, and stays connected. Then checks
     /// that the member disconnects at least one of several such clients, once they occupy all its buffers.
-    pub(super) async fn frozen_readers_delay_no_other(&self, member: Address) -> Option<()> {
+    pub(super) async fn check_frozen_readers_delay_no_other(&self, member: Address) -> Option<()> {
         let knobs = &self.cluster.knobs;
         let takes_value = knobs.request_bytes_max > VALUE_BYTES && knobs.quota_bytes == 0;
         if !self.has_shipped_limits() || !takes_value || knobs.auth {

@@ -32,18 +32,24 @@ fn transaction(put: pb::PutRequest) -> Call {
 
 impl<H: Host> Filling<'_, H> {
     /// Sends `call` to random ones of `members` until it succeeds. Fails under `rule` if that takes too long.
-    pub(super) async fn served(
+    pub(super) async fn call_until_served(
         &self,
         rule: &str,
         members: &[Address],
         call: impl Into<Call>,
     ) -> Checked<Reply> {
         let call = call.into();
-        self.served_anew(rule, members, || call.clone()).await
+        self.call_anew_until_served(rule, members, || call.clone()).await
     }
 
-    /// Like [`Self::served`], but makes a new call for each attempt, so that the oracles can tell the attempts apart.
-    async fn served_anew(&self, rule: &str, members: &[Address], call: impl Fn() -> Call) -> Checked<Reply> {
+    /// Like [`Self::call_until_served`], but makes a new call for each attempt, so that the oracles can tell the
+    /// attempts apart.
+    async fn call_anew_until_served(
+        &self,
+        rule: &str,
+        members: &[Address],
+        call: impl Fn() -> Call,
+    ) -> Checked<Reply> {
         crate::check::judged::count_by_name(rule);
         let until = self.cluster.host.now() + SERVES_WITHIN;
         loop {
@@ -70,7 +76,7 @@ impl<H: Host> Filling<'_, H> {
 
     /// Checks that one of `members` soon takes a small write, whose key stays until the end of the run.
     pub(super) async fn write_at(&self, rule: &str, members: &[Address]) -> Checked {
-        self.served_anew(rule, members, || self.new_put("kept/", 0).into()).await?;
+        self.call_anew_until_served(rule, members, || self.new_put("kept/", 0).into()).await?;
         Ok(())
     }
 
@@ -89,16 +95,16 @@ impl<H: Host> Filling<'_, H> {
     /// data, and compacts as Kubernetes does.
     pub(super) async fn delete_and_compact(&self, members: &[Address]) -> Checked {
         let rule = "space/low";
-        self.served(rule, members, read_all()).await?;
-        self.served(rule, members, pb::LeaseKeepAliveRequest { id: self.lease }).await?;
-        self.served(rule, members, pb::AlarmRequest::default()).await?;
+        self.call_until_served(rule, members, read_all()).await?;
+        self.call_until_served(rule, members, pb::LeaseKeepAliveRequest { id: self.lease }).await?;
+        self.call_until_served(rule, members, pb::AlarmRequest::default()).await?;
         judge::judged!("space/refusal");
         let delete = pb::DeleteRangeRequest { key: DATA.into(), range_end: DATA_END.into(), prev_kv: false };
-        self.served(rule, members, delete).await?;
+        self.call_until_served(rule, members, delete).await?;
         // A compaction without a response may have taken effect, so each attempt needs a new revision.
         let until = self.cluster.host.now() + SERVES_WITHIN;
         loop {
-            let announced = self.served_anew(rule, members, || self.announce_compaction()).await?;
+            let announced = self.call_anew_until_served(rule, members, || self.announce_compaction()).await?;
             let revision = announced.header().map_or(0, |header| header.revision);
             let member = *self.rng.pick(members);
             let outcome = self.client.call(member, pb::CompactionRequest { revision, physical: false }).await;

@@ -12,7 +12,7 @@ use kontiki::wire::etcdserverpb as pb;
 
 use super::{
     convergence,
-    liveness::{prove_alive, query_final_state},
+    liveness::{check_voters_serve, query_final_state},
     settings,
 };
 use crate::{
@@ -65,7 +65,7 @@ pub(super) async fn run<H: Host>(cluster: &SimCluster<H>, plan: &Plan) {
         members: cluster.addresses(),
         lease: 0,
     };
-    let ended = filling.episodes().await;
+    let ended = filling.run_episodes().await;
     for violation in cluster.record(|history| space::check(history)) {
         cluster.fail(violation.to_string());
     }
@@ -75,7 +75,7 @@ pub(super) async fn run<H: Host>(cluster: &SimCluster<H>, plan: &Plan) {
 
     let plan = Plan { calm_from: cluster.host.now(), ..plan.clone() };
     if ended.is_ok() {
-        prove_alive(cluster, &plan).await;
+        check_voters_serve(cluster, &plan).await;
         convergence::are_done(cluster).await;
         query_final_state(cluster).await;
         cluster.host.sleep(2 * SECOND).await;
@@ -88,7 +88,7 @@ pub(super) async fn run<H: Host>(cluster: &SimCluster<H>, plan: &Plan) {
 }
 
 impl<H: Host> Filling<'_, H> {
-    async fn episodes(&mut self) -> Checked {
+    async fn run_episodes(&mut self) -> Checked {
         // A drawn memory budget may shorten the log, and is known only once the members have started.
         let is_small =
             self.keeps_long_log() && !self.cluster.has(ScenarioOption::Knobs) && self.rng.chance(400_000);
@@ -98,12 +98,14 @@ impl<H: Host> Filling<'_, H> {
             self.cluster.start(*member);
         }
         let grant = pb::LeaseGrantRequest { ttl: 100_000, id: 0 };
-        if let Reply::LeaseGrant(granted) = self.served("space/quorum", &self.members, grant).await? {
+        if let Reply::LeaseGrant(granted) =
+            self.call_until_served("space/quorum", &self.members, grant).await?
+        {
             self.lease = granted.id;
         }
         for episode in 0..self.rng.between(1, 3) {
             // A member counts only the space of the peers that it is connected to.
-            self.soon(|| self.missing_stream()).await?;
+            self.require_soon(|| self.missing_stream()).await?;
             // Filling a disk with real data takes most of a run's CPU time, so clients do it at most once.
             if episode == 0 && (is_small || self.rng.chance(150_000)) {
                 self.clients_fill_the_disks().await?;
@@ -111,7 +113,7 @@ impl<H: Host> Filling<'_, H> {
                 self.other_program_fills_disks().await?;
             }
             self.free_space().await;
-            self.all_take_writes().await?;
+            self.check_all_accept_writes().await?;
             // A member may have taken that write before it has measured its space again.
             self.cluster.host.sleep(MEASURED_WITHIN).await;
         }
@@ -128,12 +130,12 @@ impl<H: Host> Filling<'_, H> {
             let running = *self.rng.pick(&self.members);
             for member in self.members.iter().copied().filter(|member| *member != running) {
                 self.take_down(member).await;
-                self.volume(member).free();
+                self.volume(member).remove_other_files();
                 self.cluster.start(member);
             }
         }
         for member in &self.members {
-            self.volume(*member).free();
+            self.volume(*member).remove_other_files();
         }
         self.note(0, "the other program has freed its space".into());
     }
@@ -145,14 +147,14 @@ impl<H: Host> Filling<'_, H> {
     }
 
     /// Checks that every member takes a write again, and then serves all keys.
-    async fn all_take_writes(&self) -> Checked {
+    async fn check_all_accept_writes(&self) -> Checked {
         // A crash may have left a connection half open, which TCP keepalive would notice only after the time limit.
         self.cluster.net.heal(self.cluster.knobs.link);
         for member in &self.members {
             self.write_at("space/resume", &[*member]).await?;
-            self.served("space/resume", &[*member], calls::read_all()).await?;
+            self.call_until_served("space/resume", &[*member], calls::read_all()).await?;
         }
-        self.served("space/resume", &self.members, pb::AlarmRequest::default()).await?;
+        self.call_until_served("space/resume", &self.members, pb::AlarmRequest::default()).await?;
         Ok(())
     }
 
@@ -191,7 +193,7 @@ impl<H: Host> Filling<'_, H> {
     }
 
     /// Waits until `violation` returns `None`. Fails with its last result if that takes too long.
-    async fn soon(&self, violation: impl Fn() -> Option<String>) -> Checked {
+    async fn require_soon(&self, violation: impl Fn() -> Option<String>) -> Checked {
         let until = self.cluster.host.now() + REACTS_WITHIN;
         while let Some(violation) = violation() {
             if self.cluster.host.now() >= until {

@@ -61,7 +61,7 @@ impl<H: Host> Filling<'_, H> {
             }
             return Ok(());
         }
-        self.soon(|| space::leader_has_space(self.cluster.leader(), &not_full)).await?;
+        self.require_soon(|| space::leader_has_space(self.cluster.leader(), &not_full)).await?;
         self.take_writes("space/quorum", &fill.quorum).await?;
         self.cluster.probe.count("space: a quorum with room took writes");
         Ok(())
@@ -196,7 +196,7 @@ impl<H: Host> Filling<'_, H> {
             self.cluster.probe.count("space: start on a full disk without a reserve");
             return Ok(());
         }
-        self.soon(|| space::has_started(member, self.cluster.handle(member).is_some())).await?;
+        self.require_soon(|| space::has_started(member, self.cluster.handle(member).is_some())).await?;
         if free_bytes < FULL_BYTES {
             self.cluster.probe.count("space: start on a full disk");
         }

@@ -59,7 +59,8 @@ impl<H: Host> Filling<'_, H> {
     fn none_is_full(&self) -> Checked {
         for member in &self.members {
             let volume = self.volume(*member);
-            if let Some(violation) = space::stays_above_full(*member, volume.room(), volume.unflushed_bytes())
+            if let Some(violation) =
+                space::stays_above_full(*member, volume.free_bytes(), volume.unflushed_bytes())
             {
                 return Err(violation);
             }

@@ -104,7 +104,7 @@ impl Explore {
     }
 
     fn work(&self, search: &Mutex<Search>, rng: &Rng) -> anyhow::Result<()> {
-        while let Some(scenario) = self.next(search, rng) {
+        while let Some(scenario) = self.next_scenario(search, rng) {
             let trial = Trial::of(&scenario)?;
             let search = &mut *lock(search);
             search.runs += 1;
@@ -116,7 +116,7 @@ impl Explore {
             } else if trial.add_to(&mut search.corpus)
                 && let Some(folder) = &self.corpus
             {
-                save(folder, "plan", &scenario)?;
+                save_plan(folder, "plan", &scenario)?;
             }
         }
         Ok(())
@@ -124,7 +124,7 @@ impl Explore {
 
     /// Returns the next scenario to run: a stored one, a mutation, or a fresh seed's. Returns `None` when the search is
     /// over.
-    fn next(&self, search: &Mutex<Search>, rng: &Rng) -> Option<Scenario> {
+    fn next_scenario(&self, search: &Mutex<Search>, rng: &Rng) -> Option<Scenario> {
         let search = &mut *lock(search);
         if search.stopped || search.cpu.as_secs() >= self.cpu_seconds {
             return None;
@@ -144,7 +144,7 @@ impl Explore {
     }
 
     fn report_failure(&self, scenario: &Scenario, verdict: &Verdict) -> anyhow::Result<()> {
-        let file = save(&self.out, "failed", scenario)?;
+        let file = save_plan(&self.out, "failed", scenario)?;
         text::failed(&file.display().to_string(), &format!("--plan {}", file.display()), verdict);
         Ok(())
     }
@@ -152,7 +152,7 @@ impl Explore {
 
 /// Writes a plan as JSON to a file in `folder` that is named by `prefix` and a hash of the contents. Returns the file's
 /// path.
-fn save(folder: &Path, prefix: &str, scenario: &Scenario) -> anyhow::Result<PathBuf> {
+fn save_plan(folder: &Path, prefix: &str, scenario: &Scenario) -> anyhow::Result<PathBuf> {
     let json = serde_json::to_string(scenario)?;
     let file = folder.join(format!("{prefix}-{:016x}.json", xxh3_64(json.as_bytes())));
     source::write(&file, &json)?;

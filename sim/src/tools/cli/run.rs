@@ -56,7 +56,7 @@ pub struct Run {
     #[arg(long, conflicts_with = "seeds")]
     seed: Option<u64>,
     /// The seeds A..B, excluding B; A.. runs until interrupted.
-    #[arg(long, value_parser = seeds, default_value = "0..100")]
+    #[arg(long, value_parser = parse_seeds, default_value = "0..100")]
     seeds: (u64, u64),
     /// Number of parallel runs.
     #[arg(long, default_value_t = 1)]
@@ -103,7 +103,7 @@ pub struct Replay {
     log: bool,
 }
 
-fn seeds(text: &str) -> Result<(u64, u64), String> {
+fn parse_seeds(text: &str) -> Result<(u64, u64), String> {
     let syntax_error = || format!("{text:?} is not a seed range: expected A..B");
     let (from, to) = text.split_once("..").ok_or_else(syntax_error)?;
     let from = from.parse().map_err(|_| syntax_error())?;
@@ -139,14 +139,14 @@ pub fn alone(driver: Driver, scenario: &Scenario, keep_trace: bool) -> anyhow::R
 pub fn once(driver: Driver, scenario: &Scenario) -> anyhow::Result<Verdict> {
     match driver {
         Driver::Storm => alone(driver, scenario, false),
-        Driver::Whole => in_child_process(scenario),
+        Driver::Whole => run_in_child_process(scenario),
     }
 }
 
 /// Runs a plan on madsim in a child process, so that the result matches `replay`. A fresh thread is not enough: tokio
 /// wakes the receivers of a `watch` channel in a random order, whose seed depends on the number of threads that the
 /// process has started.
-fn in_child_process(scenario: &Scenario) -> anyhow::Result<Verdict> {
+fn run_in_child_process(scenario: &Scenario) -> anyhow::Result<Verdict> {
     let executable = std::env::current_exe().context("find the simulator's executable")?;
     let mut command = Command::new(executable);
     command.arg("one").stdin(Stdio::piped()).stdout(Stdio::piped());
@@ -210,15 +210,15 @@ impl Check {
 #[derive(Debug, Default)]
 struct Totals {
     runs: u64,
-    simulated: Duration,
-    ran: Duration,
-    judged: Duration,
+    simulated_time: Duration,
+    run_time: Duration,
+    oracle_time: Duration,
     kinds: BTreeMap<RunKind, KindTotals>,
     counts: BTreeMap<String, u64>,
     exemptions: BTreeMap<Exemption, u64>,
     rules: RuleTotals,
     outcomes: BTreeMap<String, u64>,
-    undecided: u64,
+    undecided_searches: u64,
     revisions: u64,
     /// The number of revisions whose contents the oracles could check with certainty.
     judged_revisions: u64,
@@ -244,10 +244,10 @@ impl Totals {
         kind_totals.cpu += run_time + oracle_time;
 
         self.runs += 1;
-        self.simulated += verdict.simulated;
-        self.ran += run_time;
-        self.judged += oracle_time;
-        self.undecided += verdict.undecided.len() as u64;
+        self.simulated_time += verdict.simulated;
+        self.run_time += run_time;
+        self.oracle_time += oracle_time;
+        self.undecided_searches += verdict.undecided.len() as u64;
         self.revisions += revisions;
         self.judged_revisions += judged_revisions;
         self.coverage.merge(&verdict.coverage);
@@ -277,18 +277,18 @@ impl Totals {
 
     /// Returns whether the oracles gave up so many searches that the absence of violations is inconclusive.
     fn is_inconclusive(&self) -> bool {
-        self.undecided > UNDECIDED_ALWAYS.max(self.runs / UNDECIDED_EACH)
+        self.undecided_searches > UNDECIDED_ALWAYS.max(self.runs / UNDECIDED_EACH)
     }
 
-    fn cpu(&self) -> Duration {
-        self.ran + self.judged
+    fn cpu_time(&self) -> Duration {
+        self.run_time + self.oracle_time
     }
 
     /// Prints each kind of simulation with its seeds per CPU second and its share of the CPU time.
     fn print_kinds(&self) {
         let mut rows = Vec::new();
         for (kind, KindTotals { seeds, cpu }) in &self.kinds {
-            let share = 100.0 * cpu.div_duration_f64(self.cpu());
+            let share = 100.0 * cpu.div_duration_f64(self.cpu_time());
             let speed = *seeds as f64 / cpu.as_secs_f64();
             let label =
                 format!("{}: {share:.0} % of the CPU time, {speed:.1} seeds per CPU second", kind.name());
@@ -315,11 +315,11 @@ impl Totals {
 
     /// Returns the simulated seconds per CPU second, not counting the oracles' time.
     fn speed(&self) -> f64 {
-        self.simulated.as_secs_f64() / self.ran.as_secs_f64().max(1e-9)
+        self.simulated_time.as_secs_f64() / self.run_time.as_secs_f64().max(1e-9)
     }
 
     /// Formats the progress line: the simulation speed, the number of failed runs, and the most frequent faults.
-    fn line(&self) -> String {
+    fn progress_line(&self) -> String {
         let mut faults: Vec<(&String, &u64)> =
             self.counts.iter().filter(|(name, _)| coverage::is_fault(name)).collect();
         faults.sort_by(|a, b| b.1.cmp(a.1));
@@ -379,7 +379,7 @@ impl Run {
                         if seed >= to || stop.load(Relaxed) {
                             return;
                         }
-                        match run.one(seed) {
+                        match run.run_one(seed) {
                             Ok(verdict) => run.record(seed, verdict, totals, bar, stop),
                             Err(error) => {
                                 stop.store(true, Relaxed);
@@ -405,7 +405,7 @@ impl Run {
         if totals.is_inconclusive() {
             eprintln!(
                 "sim: the oracles gave up {} searches, so the result is inconclusive",
-                totals.undecided
+                totals.undecided_searches
             );
         }
         let has_passed = totals.failed.is_empty() && !totals.is_inconclusive();
@@ -432,13 +432,13 @@ impl Run {
         let mut totals = lock(totals);
         let (kind, _) = self.swarm.kind(seed);
         totals.add(seed, kind, verdict);
-        bar.set_message(totals.line());
-        let is_budget_spent = self.cpu_seconds.is_some_and(|budget| totals.cpu().as_secs() >= budget);
+        bar.set_message(totals.progress_line());
+        let is_budget_spent = self.cpu_seconds.is_some_and(|budget| totals.cpu_time().as_secs() >= budget);
         stop.fetch_or(is_budget_spent, Relaxed);
     }
 
-    fn one(&self, seed: u64) -> anyhow::Result<Verdict> {
-        let (scenario, explored) = self.swarm.explored(seed)?;
+    fn run_one(&self, seed: u64) -> anyhow::Result<Verdict> {
+        let (scenario, explored) = self.swarm.explored_scenario(seed)?;
         let mut verdict = once(self.swarm.driver(), &scenario)?;
         verdict.took.0 += explored;
         if !self.reaching.is_empty() && self.reaching.iter().all(|event| verdict.reaches(event)) {
@@ -446,7 +446,7 @@ impl Run {
         }
         if self.twice {
             let second = once(self.swarm.driver(), &scenario)?;
-            verdict.violations.extend(differ(verdict.hash, second.hash));
+            verdict.violations.extend(determinism_violation(verdict.hash, second.hash));
         }
         Ok(verdict)
     }
@@ -474,11 +474,11 @@ impl Run {
         let result = serde_json::json!({
             "runs": totals.runs,
             "seconds": took.as_secs_f64(),
-            "cpu_seconds": {"runs": totals.ran.as_secs_f64(), "oracles": totals.judged.as_secs_f64()},
+            "cpu_seconds": {"runs": totals.run_time.as_secs_f64(), "oracles": totals.oracle_time.as_secs_f64()},
             "worlds": kinds.collect::<BTreeMap<_, _>>(),
-            "simulated_seconds": totals.simulated.as_secs_f64(),
+            "simulated_seconds": totals.simulated_time.as_secs_f64(),
             "simulated_per_real": totals.speed(),
-            "undecided": totals.undecided,
+            "undecided": totals.undecided_searches,
             "revisions_judged": totals.judged_share(),
             "hash": format!("{:016x}", totals.hash),
             "happened": totals.counts,
@@ -502,14 +502,14 @@ impl Run {
             totals.failed.len(),
             took.as_secs_f64(),
             totals.runs as f64 / took.as_secs_f64(),
-            totals.simulated.as_secs_f64(),
-            totals.judged.as_secs_f64(),
+            totals.simulated_time.as_secs_f64(),
+            totals.oracle_time.as_secs_f64(),
         );
         println!(
             "{:.2} % of {} revisions checked; undecided searches: {}",
             totals.judged_share() * 100.0,
             totals.revisions,
-            totals.undecided
+            totals.undecided_searches
         );
         if totals.runs > 1 {
             totals.print_kinds();
@@ -528,7 +528,7 @@ impl Run {
 }
 
 /// Returns a determinism violation if the hashes of two runs of the same seed differ.
-fn differ(one: u64, other: u64) -> Option<String> {
+fn determinism_violation(one: u64, other: u64) -> Option<String> {
     if one == other {
         return None;
     }
@@ -565,8 +565,8 @@ impl Replay {
 mod tests {
     #[test]
     fn different_hashes_are_a_determinism_violation() {
-        assert_eq!(super::differ(7, 7), None);
-        let wrong = super::differ(7, 8).expect("they differ");
+        assert_eq!(super::determinism_violation(7, 7), None);
+        let wrong = super::determinism_violation(7, 8).expect("they differ");
         assert_eq!(wrong, "determinism: two runs differ: 0000000000000007 and 0000000000000008");
     }
 }

@@ -53,12 +53,12 @@ pub struct SwarmArguments {
     #[arg(long)]
     fair_weather: bool,
     /// Enable these scenario options in every run, in addition to those that its seed selects.
-    #[arg(long, value_delimiter = ',', value_parser = scenario_option, value_name = "OPTION")]
+    #[arg(long, value_delimiter = ',', value_parser = parse_scenario_option, value_name = "OPTION")]
     with: Vec<ScenarioOption>,
 }
 
 /// Parses a value of `--with`: the name of a scenario option, as it is written in a plan file.
-fn scenario_option(name: &str) -> serde_json::Result<ScenarioOption> {
+fn parse_scenario_option(name: &str) -> serde_json::Result<ScenarioOption> {
     serde_json::from_value(name.into())
 }
 
@@ -117,7 +117,7 @@ impl SwarmArguments {
     /// Returns the scenario to run for `seed`, and the CPU time spent on finding it. For a `RunKind::Explored` seed,
     /// this runs a short search, and returns the first plan that fails, or else the last mutation. Other seeds need no
     /// search.
-    pub(super) fn explored(&self, seed: u64) -> anyhow::Result<(Scenario, Duration)> {
+    pub(super) fn explored_scenario(&self, seed: u64) -> anyhow::Result<(Scenario, Duration)> {
         self.is_possible(self.worlds).map_err(anyhow::Error::msg)?;
         let mut scenario = self.scenario(seed);
         let mut cpu = Duration::ZERO;
@@ -231,7 +231,7 @@ impl Source {
         match &self.plan {
             Some(path) => read_plan(path),
             None => {
-                let (scenario, _) = self.swarm.explored(self.seed.unwrap_or_default())?;
+                let (scenario, _) = self.swarm.explored_scenario(self.seed.unwrap_or_default())?;
                 Ok(scenario)
             }
         }

@@ -69,7 +69,7 @@ impl Zoo {
         let mut rows = Vec::new();
         for (name, patch) in selected.into_iter().cloned() {
             let row = match patch {
-                Ok(patch) => self.row(&scratch, &patch, woven.get(&patch.id), &control)?,
+                Ok(patch) => self.score_bug(&scratch, &patch, woven.get(&patch.id), &control)?,
                 Err(why) => {
                     Row { id: name, tier: String::new(), oracle: String::new(), end: End::Broken(why) }
                 }
@@ -84,7 +84,7 @@ impl Zoo {
             rows.push(row);
         }
 
-        let control = if self.control > 0 { Some(self.control(&scratch, &control)?) } else { None };
+        let control = if self.control > 0 { Some(self.run_control(&scratch, &control)?) } else { None };
         println!("\n{}", score(&rows, control.as_ref()));
         if let Some(table) = &mut table
             && let Some(control) = &control
@@ -101,7 +101,7 @@ impl Zoo {
 
     /// Tests one bug, and returns its row of the score table. It uses the prebuilt program `woven` if there is one, and
     /// otherwise patches and builds the scratch copy, which it restores afterwards.
-    fn row(
+    fn score_bug(
         &self,
         scratch: &Scratch,
         patch: &Patch,
@@ -112,7 +112,7 @@ impl Zoo {
             Some(program) => Ok(program.clone()),
             None => scratch.plant(patch).and_then(|()| scratch.build()),
         };
-        let result = program.and_then(|program| self.hunt(scratch, &program, control));
+        let result = program.and_then(|program| self.find_failing_seed(scratch, &program, control));
         scratch.restore()?;
 
         let end = match result {
@@ -125,7 +125,7 @@ impl Zoo {
 
     /// Runs seeds on the buggy `program` until one fails that passes on the unpatched `control`, or the CPU budget is
     /// spent. A seed that fails on both does not count as catching the bug.
-    fn hunt(&self, scratch: &Scratch, program: &Path, control: &Path) -> anyhow::Result<Catch> {
+    fn find_failing_seed(&self, scratch: &Scratch, program: &Path, control: &Path) -> anyhow::Result<Catch> {
         let mut all = Catch::default();
         let mut from = self.seeds;
         loop {
@@ -140,7 +140,7 @@ impl Zoo {
         }
     }
 
-    fn control(&self, scratch: &Scratch, program: &Path) -> anyhow::Result<Row> {
+    fn run_control(&self, scratch: &Scratch, program: &Path) -> anyhow::Result<Row> {
         let catch = scratch.run(program, self.seeds, self.control, self.jobs)?;
         Ok(Row { id: CONTROL.into(), tier: "–".into(), oracle: "none".into(), end: End::Ran(catch) })
     }

@@ -33,7 +33,7 @@ pub(crate) fn features(verdict: &Verdict) -> BTreeSet<u64> {
     let events = verdict.counts.iter().filter(|(what, _)| !judged::is_about_rules(what));
     let mut all: BTreeSet<u64> = events.map(|(what, count)| hash((what, count.checked_ilog(4)))).collect();
     let ops = &verdict.history.ops;
-    let kinds: Vec<u64> = ops.iter().map(kind).collect();
+    let kinds: Vec<u64> = ops.iter().map(hash_call_kind).collect();
     for (at, op) in ops.iter().enumerate() {
         let Some(end) = op.end else { continue };
         for (later, later_kind) in ops.iter().zip(&kinds).skip(at + 1).take(OVERLAPS_MAX) {
@@ -49,7 +49,7 @@ pub(crate) fn features(verdict: &Verdict) -> BTreeSet<u64> {
 
 /// Hashes a call's method and outcome. Words with digits in an error message are ignored, so that similar errors have
 /// the same hash.
-fn kind(op: &Op) -> u64 {
+fn hash_call_kind(op: &Op) -> u64 {
     let error = match &op.outcome {
         Outcome::Ok(_) => "",
         Outcome::Refused { message, .. } | Outcome::Unknown(message) => message,

@@ -49,8 +49,8 @@ pub fn story(plan: &Plan, verdict: &Verdict, again: &str, events_max: usize) -> 
     shorten_exits(&mut story);
     name_members(&mut story, &verdict.trace);
     story.clients = clients(&story);
-    story.window = window(&story);
-    limit(&mut story, events_max);
+    story.window = initial_time_range(&story);
+    limit_events(&mut story, events_max);
     story
 }
 
@@ -215,7 +215,7 @@ fn take_event(story: &mut Story, state: &mut TraceState, traced: &Traced, calm_f
         Event::Start { member } => mark(*member, MarkKind::Start, 0, "starts"),
         Event::Up { member, id } => mark(*member, MarkKind::Up, 0, &format!("serves, as {id}")),
         Event::Exit { member, why } => mark(*member, MarkKind::Exit, 0, &format!("ends by itself: {why}")),
-        Event::Crash { member, how } => mark(*member, MarkKind::Crash, 0, ended(how)),
+        Event::Crash { member, how } => mark(*member, MarkKind::Crash, 0, describe_crash(how)),
         Event::Lead { member, term, leads: true } => {
             mark(*member, MarkKind::Lead, *term, &format!("leads term {term}"));
         }
@@ -260,7 +260,7 @@ fn take_event(story: &mut Story, state: &mut TraceState, traced: &Traced, calm_f
     }
 }
 
-fn ended(how: &str) -> &'static str {
+fn describe_crash(how: &str) -> &'static str {
     if how == "Power" { "loses its power: what was not synced may be gone" } else { "is killed" }
 }
 
@@ -301,7 +301,7 @@ fn client_name(client: u32) -> String {
 
 /// Returns the time range that the report initially shows: from the earliest call involved in the first violation to
 /// that violation, with a margin on both sides.
-fn window(story: &Story) -> (Micros, Micros) {
+fn initial_time_range(story: &Story) -> (Micros, Micros) {
     let Some(finding) = story.findings.first() else {
         return (0, story.end.min(WINDOW_MAX));
     };
@@ -314,7 +314,7 @@ fn window(story: &Story) -> (Micros, Micros) {
 
 /// Drops events until the report has at most `events_max`: first heartbeats, then other messages, then applied batches.
 /// Of each kind, those farthest from the initial window are dropped first.
-fn limit(story: &mut Story, events_max: usize) {
+fn limit_events(story: &mut Story, events_max: usize) {
     let (from, to) = story.window;
     let distance = |at: Micros| if at < from { from - at } else { at.saturating_sub(to) };
     let heard: usize = story.watches.iter().map(|watch| watch.heard.len()).sum();

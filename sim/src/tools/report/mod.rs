@@ -38,12 +38,12 @@ const JS: &str = concat!(include_str!("model.js"), include_str!("page.js"));
 pub fn page(plan: &Plan, verdict: &Verdict, again: &str, events_max: usize) -> anyhow::Result<String> {
     let story = collect::story(plan, verdict, again, events_max);
     let data = serde_json::to_string(&story).context("the run as JSON")?;
-    Ok(fill(&story.title, &data))
+    Ok(fill_template(&story.title, &data))
 }
 
 /// Fills the placeholders of the HTML template with the title, the CSS, the JSON `data` and the script. Inserted text
 /// is not searched for further placeholders.
-fn fill(title: &str, data: &str) -> String {
+fn fill_template(title: &str, data: &str) -> String {
     // Escape `<`, because `</` would close the script element, and `<!--` would confuse the HTML parser.
     let data = data.replace('<', "\\u003c");
     let title = title.replace('&', "&amp;").replace('<', "&lt;");
@@ -66,7 +66,7 @@ mod tests {
 
     #[test]
     fn template_is_filled_once_with_escaped_parts() {
-        let page = fill("a < b", "{\"x\":\"</script>{{js}}\"}");
+        let page = fill_template("a < b", "{\"x\":\"</script>{{js}}\"}");
         assert!(page.contains("<title>a &lt; b</title>"));
         assert!(page.contains("\\u003c/script>{{js}}"), "data is not looked at for marks");
         assert!(page.contains(JS) && page.contains(CSS));

@@ -41,7 +41,7 @@ pub fn got(op: &Op) -> (How, String) {
         Outcome::Ok(reply) => {
             let revision = reply.header().map_or(0, |header| header.revision);
             let what = match reply {
-                Reply::Range(range) => format!(", {}", found(range)),
+                Reply::Range(range) => format!(", {}", describe_range_result(range)),
                 Reply::Txn(txn) => {
                     format!(", {}", if txn.succeeded { "its guards held" } else { "its guards failed" })
                 }
@@ -58,7 +58,7 @@ pub fn got(op: &Op) -> (How, String) {
     }
 }
 
-fn found(range: &pb::RangeResponse) -> String {
+fn describe_range_result(range: &pb::RangeResponse) -> String {
     if range.kvs.is_empty() {
         return format!("no key of {} shown", range.count);
     }

@@ -62,15 +62,15 @@ pub fn shrink(
     loop {
         let before = shrinker.plan.clone();
         shrinker.shorten_fault_phase();
-        shrinker.fewer_clients();
-        shrinker.fewer_faults();
-        shrinker.fewer_steps();
-        shrinker.plain_knobs();
+        shrinker.minimize_clients();
+        shrinker.minimize_faults();
+        shrinker.minimize_steps();
+        shrinker.simplify_knobs();
         if shrinker.out_of_time || shrinker.plan == before {
             break;
         }
     }
-    shrinker.plain_events();
+    shrinker.simplify_events();
     shrinker.plan
 }
 
@@ -81,15 +81,15 @@ pub(crate) fn shrink_scenario(
     fails: &mut dyn FnMut(&Scenario) -> Option<bool>,
     on_progress: &mut dyn FnMut(Progress<'_>),
 ) -> Scenario {
-    let scenario = fewer_additions(scenario, fails);
+    let scenario = minimize_additions(scenario, fails);
     let with_plan = |plan: Plan| Scenario { plan, ..scenario.clone() };
     let plan = shrink(scenario.plan.clone(), &mut |plan| fails(&with_plan(plan.clone())), on_progress);
-    fewer_additions(with_plan(plan), fails)
+    minimize_additions(with_plan(plan), fails)
 }
 
 /// Minimizes all of a scenario but its plan.
-fn fewer_additions(scenario: Scenario, fails: &mut dyn FnMut(&Scenario) -> Option<bool>) -> Scenario {
-    let mut scenario = fewer_options(scenario, fails);
+fn minimize_additions(scenario: Scenario, fails: &mut dyn FnMut(&Scenario) -> Option<bool>) -> Scenario {
+    let mut scenario = minimize_options(scenario, fails);
     scenario.tasks =
         ddmin(scenario.tasks.clone(), |kept| fails(&Scenario { tasks: kept.to_vec(), ..scenario.clone() }));
     scenario.checks =
@@ -111,7 +111,7 @@ fn fewer_additions(scenario: Scenario, fails: &mut dyn FnMut(&Scenario) -> Optio
     with_prologue(Prologue { age, steps })
 }
 
-fn fewer_options(mut scenario: Scenario, fails: &mut dyn FnMut(&Scenario) -> Option<bool>) -> Scenario {
+fn minimize_options(mut scenario: Scenario, fails: &mut dyn FnMut(&Scenario) -> Option<bool>) -> Scenario {
     for option in scenario.extras.clone() {
         scenario.extras.remove(&option);
         if fails(&scenario) != Some(true) {
@@ -144,7 +144,7 @@ impl Shrinker<'_> {
     /// Shortens the fault phase by binary search, dropping the faults and steps that would begin after its end.
     fn shorten_fault_phase(&mut self) {
         let mut low = 0;
-        while let Some(calm_from) = middle(low, self.plan.calm_from) {
+        while let Some(calm_from) = midpoint(low, self.plan.calm_from) {
             match self.try_plan("shorter fault phase", ends_at(&self.plan, calm_from)) {
                 Some(true) => {}
                 Some(false) => low = calm_from,
@@ -155,7 +155,7 @@ impl Shrinker<'_> {
 
     /// Removes the clients that the failure does not need. A removed client keeps its position, with no steps, because
     /// the other clients' random choices depend on their numbers.
-    fn fewer_clients(&mut self) {
+    fn minimize_clients(&mut self) {
         let busy: Vec<usize> =
             (0..self.plan.clients.len()).filter(|n| !self.plan.clients[*n].is_empty()).collect();
         let plan = self.plan.clone();
@@ -177,14 +177,14 @@ impl Shrinker<'_> {
         }
     }
 
-    fn fewer_faults(&mut self) {
+    fn minimize_faults(&mut self) {
         let plan = self.plan.clone();
         ddmin(plan.faults.clone(), |kept| {
             self.try_plan("fewer faults", Plan { faults: kept.to_vec(), ..plan.clone() })
         });
     }
 
-    fn fewer_steps(&mut self) {
+    fn minimize_steps(&mut self) {
         let plan = self.plan.clone();
         let mut all = Vec::new();
         for (client, steps) in plan.clients.iter().enumerate() {
@@ -193,7 +193,7 @@ impl Shrinker<'_> {
         ddmin(all, |kept| self.try_plan("fewer steps", with_steps(&plan, kept)));
     }
 
-    fn plain_knobs(&mut self) {
+    fn simplify_knobs(&mut self) {
         for (name, change) in plain::CHANGES {
             let mut plan = self.plan.clone();
             change(&mut plan.knobs);
@@ -204,20 +204,20 @@ impl Shrinker<'_> {
     }
 
     /// Simplifies each remaining fault and client step, by removing the options that the failure does not need.
-    fn plain_events(&mut self) {
+    fn simplify_events(&mut self) {
         for at in 0..self.plan.faults.len() {
-            self.plainer(|plan| &mut plan.faults[at]);
+            self.simplify_event(|plan| &mut plan.faults[at]);
         }
         for client in 0..self.plan.clients.len() {
             for at in 0..self.plan.clients[client].len() {
-                self.plainer(|plan| &mut plan.clients[client][at]);
+                self.simplify_event(|plan| &mut plan.clients[client][at]);
             }
         }
     }
 
     /// Simplifies the fault or step that `select` finds in a plan, one change at a time, as long as the plan still
     /// fails.
-    fn plainer<T>(&mut self, select: impl Fn(&mut Plan) -> &mut T)
+    fn simplify_event<T>(&mut self, select: impl Fn(&mut Plan) -> &mut T)
     where
         T: serde::Serialize + serde::de::DeserializeOwned + PartialEq,
     {
@@ -246,7 +246,7 @@ impl Shrinker<'_> {
 
 /// Returns the midpoint of two times for a binary search, or `None` once they are too close for further steps to be
 /// worthwhile.
-fn middle(low: Micros, high: Micros) -> Option<Micros> {
+fn midpoint(low: Micros, high: Micros) -> Option<Micros> {
     if high <= low + 200_000 || high <= low + high / 16 {
         return None;
     }

@@ -52,12 +52,12 @@ pub const CHANGES: [(&str, Change); 32] = [
 pub fn simpler<T: Serialize + DeserializeOwned + PartialEq>(thing: &T) -> Vec<T> {
     let Ok(value) = serde_json::to_value(thing) else { return Vec::new() };
     let mut tries = Vec::new();
-    simpler_values(&value, &mut |value| tries.push(value));
+    for_each_simpler_value(&value, &mut |value| tries.push(value));
     tries.into_iter().filter_map(|value| serde_json::from_value(value).ok()).filter(|t| t != thing).collect()
 }
 
 /// Calls `found` with each variant of the JSON `value` that is simpler in exactly one place.
-fn simpler_values(value: &Value, found: &mut dyn FnMut(Value)) {
+fn for_each_simpler_value(value: &Value, found: &mut dyn FnMut(Value)) {
     match value {
         Value::Bool(true) => found(Value::Bool(false)),
         Value::Number(number) if number.as_i64().is_some_and(|n| n > 1) => found(Value::from(1)),
@@ -68,7 +68,7 @@ fn simpler_values(value: &Value, found: &mut dyn FnMut(Value)) {
                 found(Value::Array(fewer));
             }
             for (at, item) in items.iter().enumerate() {
-                simpler_values(item, &mut |simple| {
+                for_each_simpler_value(item, &mut |simple| {
                     let mut changed = items.clone();
                     changed[at] = simple;
                     found(Value::Array(changed));
@@ -94,7 +94,7 @@ fn simpler_values(value: &Value, found: &mut dyn FnMut(Value)) {
                 if !field.is_null() {
                     change(Value::Null);
                 }
-                simpler_values(field, &mut change);
+                for_each_simpler_value(field, &mut change);
             }
         }
         Value::Null | Value::Bool(false) | Value::Number(_) | Value::String(_) => {}

@@ -26,16 +26,16 @@ impl Patch {
             return Err("its diff is empty".into());
         }
         Ok(Self {
-            id: field(header, "Id")?,
-            tier: field(header, "Tier")?,
-            oracle: field(header, "Oracle")?,
+            id: parse_header_field(header, "Id")?,
+            tier: parse_header_field(header, "Tier")?,
+            oracle: parse_header_field(header, "Oracle")?,
             text: text.to_owned(),
         })
     }
 }
 
 /// Returns the value of the first line `name: value` in `header`.
-fn field(header: &str, name: &str) -> Result<String, String> {
+fn parse_header_field(header: &str, name: &str) -> Result<String, String> {
     match header.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')) {
         Some(value) => Ok(value.trim().to_owned()),
         None => Err(format!("it has no line {name}:")),

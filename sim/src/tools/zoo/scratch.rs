@@ -218,7 +218,7 @@ impl Scratch {
             self.restore()?;
             // If a patch does not apply, the error is reported later, when it is built on its own.
             let Ok(patched) = patched else { continue };
-            if patched.iter().all(|(file, text)| weave::fits(&self.original(file), text)) {
+            if patched.iter().all(|(file, text)| weave::fits(&self.original_text(file), text)) {
                 for (file, text) in patched {
                     versions.entry(file).or_default().insert(number, text);
                 }
@@ -227,7 +227,7 @@ impl Scratch {
         }
 
         for (file, patched) in &versions {
-            fs::write(self.tree().join(file), weave::weave(&self.original(file), patched))?;
+            fs::write(self.tree().join(file), weave::weave(&self.original_text(file), patched))?;
         }
         for crate_root in ["src/lib.rs", "src/core/src/lib.rs"] {
             let file = self.tree().join(crate_root);
@@ -249,7 +249,7 @@ impl Scratch {
     }
 
     /// Returns the text of `file` in the checkout, which is empty for a file that only a patch creates.
-    fn original(&self, file: &str) -> String {
+    fn original_text(&self, file: &str) -> String {
         fs::read_to_string(self.checkout.join(file)).unwrap_or_default()
     }
 

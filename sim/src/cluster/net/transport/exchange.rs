@@ -58,7 +58,7 @@ impl<H: Host> Client<H> {
         let (address, port) = parse_peer_url(url).ok_or(io::ErrorKind::InvalidInput)?;
         net.handshake(site.address, address).await;
         let links = net.links_at(address).ok_or(io::ErrorKind::ConnectionRefused)?;
-        if port != FOREIGN_PORT && !net.listens(address, port) {
+        if port != FOREIGN_PORT && !net.is_listening(address, port) {
             return Err(io::ErrorKind::ConnectionRefused.into());
         }
 
@@ -118,10 +118,10 @@ impl<H: Host> transport::Connection for Client<H> {
         match (head.status, uri.path(), stream_kind(uri.path())) {
             (StatusCode::OK, _, Some(kind)) => return Ok(Response::from_parts(head, self.stream(kind))),
             (StatusCode::NO_CONTENT, "/raft", _) => site.ledger().confirmed(site.process.0, server),
-            (StatusCode::NO_CONTENT, "/raft/snapshot", _) => site.snapshot_confirmed(server),
+            (StatusCode::NO_CONTENT, "/raft/snapshot", _) => site.on_snapshot_confirmed(server),
             (StatusCode::NO_CONTENT, "/kontiki/snapshot/finish", _) => {
                 site.net.probe.count("snapshot transferred as table files");
-                site.snapshot_confirmed(server);
+                site.on_snapshot_confirmed(server);
             }
             _ => {}
         }
@@ -137,7 +137,7 @@ impl<H: Host> Drop for Client<H> {
             self.socket.close();
             if self.carries_stream {
                 let lost = site.ledger().end_reading(site.process.0, self.server, self.socket.number);
-                site.lose(lost);
+                site.record_lost(lost);
             }
         }
     }
@@ -244,9 +244,9 @@ async fn serve<H: Host>(links: Links<H>, socket: Socket<H>, client: Arc<Site<H>>
 
         let (mut head, ()) = Response::new(()).into_parts();
         head.status = status;
-        links.transport.mark(&mut head.headers);
+        links.transport.add_cluster_header(&mut head.headers);
         if request.uri.path().starts_with("/raft/stream") {
-            links.transport.mark_stream(&mut head.headers);
+            links.transport.add_stream_headers(&mut head.headers);
         }
         let head = Head::Response(head);
         let written = match stream_kind(request.uri.path()) {
@@ -335,7 +335,7 @@ async fn write_stream<H: Host>(
     });
     let written = write_chunks(site, socket, head, tapped, WRITE_TIMEOUT).await;
     let lost = site.ledger().end_writing(site.process.0, to, kind, number);
-    site.lose(lost);
+    site.record_lost(lost);
     drop(body);
     site.judge(|ledger, process| ledger.has_reported(process));
     written

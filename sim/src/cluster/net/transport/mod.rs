@@ -147,7 +147,7 @@ impl<H: Host> Net<H> {
             return false;
         }
         let Some(links) = self.links_at(address) else { return false };
-        links.site().notes().dropped.iter().any(|payload| match payload {
+        links.site().observations().dropped.iter().any(|payload| match payload {
             Payload::Command(command) => command.windows(value.len()).any(|part| part == value),
             Payload::Empty | Payload::Change(_) => false,
         })
@@ -247,7 +247,7 @@ impl<H: Host> Links<H> {
         site.ledger().begin_batch(site.process.0, batch);
         self.transport.send(messages);
         if let Some(lost) = site.judge(Ledger::end_batch) {
-            site.lose(lost);
+            site.record_lost(lost);
         }
     }
 
@@ -300,11 +300,15 @@ impl<H: Host> Links<H> {
     }
 
     fn backend_dir(&self) -> PathBuf {
-        table_files::home(&self.site().snap_dir)
+        table_files::backend_dir(&self.site().snap_dir)
     }
 
     pub fn use_table_files(&self) {
-        self.transport.use_table_files(self.backend_dir(), table_files::link, table_files::check);
+        self.transport.use_table_files(
+            self.backend_dir(),
+            table_files::simulate_hard_link,
+            table_files::check,
+        );
         let links = self.clone();
         self.site().spawn(async move {
             loop {
@@ -365,7 +369,7 @@ fn forward<H: Host>(
     let forward = async move {
         while let Some(event) = queue.recv().await {
             if let PeerEvent::SnapshotSent { to, ok } = event {
-                own.snapshot_reported(to, ok);
+                own.on_snapshot_reported(to, ok);
             }
             if let Some(observer) = &observer {
                 observer.received_event(own.id, &event);

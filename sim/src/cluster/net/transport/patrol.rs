@@ -36,11 +36,11 @@ const FAILURES_A_ROUND_MAX: u64 = 2 * 25;
 pub(super) async fn run<H: Host>(links: Links<H>) {
     let site = links.site();
     let host = &site.net.host;
-    site.notes().ran = host.now()..host.now();
+    site.observations().ran = host.now()..host.now();
     loop {
         host.sleep(ROUND).await;
         let now = host.now();
-        let mut notes = site.notes();
+        let mut notes = site.observations();
         let paused = now > notes.ran.end + ROUND + LATE;
         if paused {
             notes.ran.start = now;
@@ -108,7 +108,7 @@ fn check_link<H: Host>(links: &Links<H>, id: NodeId) -> Option<String> {
         return Some(format!("transport/version: {id} is taken for etcd or an older release"));
     }
 
-    let Some((peer, since)) = undisturbed(site, id) else {
+    let Some((peer, since)) = undisturbed_peer(site, id) else {
         Exemption::DisturbedLink.applies(site.net.is_liveness_phase());
         return None;
     };
@@ -126,7 +126,7 @@ fn check_link<H: Host>(links: &Links<H>, id: NodeId) -> Option<String> {
             "transport/down: the streams from {id} are not up, without a fault since {since} µs"
         ));
     };
-    if streams.iter().any(|stream| site.notes().streams[stream] > due) {
+    if streams.iter().any(|stream| site.observations().streams[stream] > due) {
         return Some(format!("transport/down: a stream from {id} broke, without a fault since {since} µs"));
     }
     let sending = lock(&site.net.shared().snapshots).unreported_since(site.process.0, id)?;
@@ -138,13 +138,14 @@ fn check_link<H: Host>(links: &Links<H>, id: NodeId) -> Option<String> {
 
 /// Returns the transport of the peer `id`, and the time since which nothing has prevented `site` from connecting to it.
 /// Returns `None` during the fault phase, or if something still prevents that.
-fn undisturbed<H: Host>(site: &Site<H>, id: NodeId) -> Option<(Links<H>, Micros)> {
+fn undisturbed_peer<H: Host>(site: &Site<H>, id: NodeId) -> Option<(Links<H>, Micros)> {
     let net = &site.net;
     let now = site.net.host.now();
     let mut since = net.lock().calm_from?;
-    let (address, port) = site.notes().peers.get(&id)?.urls.iter().find_map(|url| parse_peer_url(url))?;
+    let (address, port) =
+        site.observations().peers.get(&id)?.urls.iter().find_map(|url| parse_peer_url(url))?;
     let links = net.links_at(address)?;
-    if !net.listens(address, port) {
+    if !net.is_listening(address, port) {
         return None;
     }
     let peer: &Site<H> = links.site();
@@ -152,7 +153,7 @@ fn undisturbed<H: Host>(site: &Site<H>, id: NodeId) -> Option<(Links<H>, Micros)
         return None;
     }
     for (one, other) in [(site, peer), (peer, site)] {
-        let notes = one.notes();
+        let notes = one.observations();
         // If the clocks drift far apart, heartbeats arrive too late.
         let millis = one.clock.at(now + ROUND).0 - one.clock.at(now).0;
         let keeps_time = (900..=1100).contains(&millis);

@@ -143,7 +143,7 @@ impl<H: Host> Site<H> {
         self.alive.load(Relaxed)
     }
 
-    pub(super) fn notes(&self) -> MutexGuard<'_, Observations> {
+    pub(super) fn observations(&self) -> MutexGuard<'_, Observations> {
         lock(&self.notes)
     }
 
@@ -174,7 +174,7 @@ impl<H: Host> Site<H> {
 
     /// Records in the trace that the messages with these numbers are lost. It skips 0, which stands for a message to an
     /// unknown member.
-    pub(super) fn lose(&self, numbers: Vec<u64>) {
+    pub(super) fn record_lost(&self, numbers: Vec<u64>) {
         for number in numbers {
             if number > 0 {
                 self.net.probe.lost(number);
@@ -199,7 +199,7 @@ impl<H: Host> Site<H> {
     }
 
     pub(super) fn note_urls(&self, id: NodeId, urls: Option<&[String]>) {
-        let peers = &mut self.notes().peers;
+        let peers = &mut self.observations().peers;
         let Some(urls) = urls else {
             peers.remove(&id);
             return;
@@ -211,15 +211,15 @@ impl<H: Host> Site<H> {
 
     pub(super) fn note_stream(&self, number: u64) {
         self.net.probe.count("peer stream opened");
-        self.notes().streams.insert(number, self.net.host.now());
+        self.observations().streams.insert(number, self.net.host.now());
     }
 
-    pub(super) fn snapshot_confirmed(&self, by: NodeId) {
+    pub(super) fn on_snapshot_confirmed(&self, by: NodeId) {
         let judged = lock(&self.net.shared().snapshots).confirmed(self.process.0, by);
         self.fail_if(judged.err());
     }
 
-    pub(super) fn snapshot_reported(&self, to: NodeId, ok: bool) {
+    pub(super) fn on_snapshot_reported(&self, to: NodeId, ok: bool) {
         self.net.probe.count(if ok { "snapshot transferred" } else { "snapshot transfer failed" });
         let judged = lock(&self.net.shared().snapshots).reported(self.process.0, to, ok);
         self.fail_if(judged.err());
@@ -261,7 +261,7 @@ impl<H: Host> Site<H> {
         }
     }
 
-    fn reported(&self, event: &PeerEvent) {
+    fn on_peer_event(&self, event: &PeerEvent) {
         match event {
             PeerEvent::Unreachable(id) => _ = self.judge(|ledger, process| ledger.unreachable(process, *id)),
             PeerEvent::SnapshotReceived { from, term, snapshot, body } => {
@@ -270,7 +270,7 @@ impl<H: Host> Site<H> {
                 let judged = atomically(|| self.snapshot_arrived(&message, body));
                 self.fail_if(judged.err());
             }
-            PeerEvent::TurnedAwayBy(_) => self.notes().is_rejected = true,
+            PeerEvent::TurnedAwayBy(_) => self.observations().is_rejected = true,
             PeerEvent::SnapshotSent { .. } | PeerEvent::Message(_) => {}
         }
     }
@@ -302,10 +302,10 @@ impl<H: Host> Environment for SimEnvironment<H> {
 
     fn spawn_blocking(&self, task: impl Future<Output = ()> + Send + 'static) {
         let site = self.0.clone();
-        site.notes().file_tasks += 1;
+        site.observations().file_tasks += 1;
         let counted = async move {
             task.await;
-            let mut notes = site.notes();
+            let mut notes = site.observations();
             notes.file_tasks -= 1;
             notes.touched_files = true;
         };
@@ -327,7 +327,7 @@ impl<H: Host> Environment for SimEnvironment<H> {
 
     fn count(&self, peer: &NodeId, count: Count) {
         if count == Count::ReceiveFailed {
-            *self.0.notes().failures.entry(*peer).or_default() += 1;
+            *self.0.observations().failures.entry(*peer).or_default() += 1;
         }
     }
 
@@ -338,14 +338,14 @@ impl<H: Host> Environment for SimEnvironment<H> {
         }
         match observation {
             Observation::Offered(message) => {
-                site.notes().offer(message);
+                site.observations().offer(message);
                 site.judge(|ledger, process| ledger.offered(process, message));
             }
             Observation::Dropped => {
                 site.net.probe.count("message dropped by a full queue");
-                site.notes().drop_offered();
+                site.observations().drop_offered();
                 if let Some(number) = site.judge(Ledger::dropped) {
-                    site.lose(vec![number]);
+                    site.record_lost(vec![number]);
                 }
             }
             Observation::Dequeued(message, kind) => {
@@ -357,7 +357,7 @@ impl<H: Host> Environment for SimEnvironment<H> {
                     site.net.probe.delivered(number, site.address, &[]);
                 }
             }
-            Observation::Reported(event) => site.reported(event),
+            Observation::Reported(event) => site.on_peer_event(event),
             _ => {}
         }
     }

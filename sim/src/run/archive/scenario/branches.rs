@@ -10,7 +10,7 @@ use crate::{
     check::Exemption,
     cluster::{observer::applied_index, simulated::End, truth},
     run::archive::{
-        chains::{catalog, intact},
+        chains::{catalog, intact_timelines},
         restores::Restoration,
     },
 };
@@ -18,7 +18,7 @@ use crate::{
 impl BackupScenario {
     /// Runs the episode in which the production cluster is destroyed with its disks. A cluster restored from the
     /// archive becomes the new production.
-    pub(super) async fn disaster(&mut self) -> Checked {
+    pub(super) async fn run_disaster(&mut self) -> Checked {
         self.note("life: disaster");
         if self.rng.chance(300_000) {
             self.stop_without_loss().await?;
@@ -31,7 +31,7 @@ impl BackupScenario {
 
     /// Runs a restore drill: a second cluster is restored from the archive while the production cluster is busy, idle
     /// or stopped.
-    pub(super) async fn drill(&mut self) -> Checked {
+    pub(super) async fn run_restore_drill(&mut self) -> Checked {
         let kind = self.rng.below(3);
         self.note(match kind {
             0 => "life: drill beside a busy cluster",
@@ -118,7 +118,8 @@ impl BackupScenario {
     fn restore_production(&mut self) -> Checked<Site> {
         const TRIES: usize = 100;
         let catalog = catalog(&self.bucket);
-        let own_ids: Vec<_> = intact(&self.production.bucket).iter().map(|timeline| timeline.id).collect();
+        let own_ids: Vec<_> =
+            intact_timelines(&self.production.bucket).iter().map(|timeline| timeline.id).collect();
         let own: Vec<_> =
             catalog.timelines.iter().filter(|timeline| own_ids.contains(&timeline.id)).collect();
         for timeline in own.into_iter().rev().cycle().take(TRIES) {

@@ -19,7 +19,7 @@ impl BackupScenario {
     ///
     /// Only a cluster's first clock error may begin while the members are stopped. A later one could be mistaken for
     /// the correction of an earlier error, and the archive could not tell the difference.
-    pub(super) async fn clock_step(&self) -> Checked {
+    pub(super) async fn run_clock_step(&self) -> Checked {
         let site = &self.production;
         let members = self.some_members();
         let error_max_ms = *self.rng.pick(&[60_000, 4 * WEEK_MS]);

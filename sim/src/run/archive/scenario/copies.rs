@@ -22,7 +22,7 @@ use crate::{
 impl BackupScenario {
     pub(super) async fn run_a_copy(&mut self) -> Checked {
         self.note("life: copy runs beside the original");
-        for other in self.others() {
+        for other in self.other_clusters() {
             other.cluster.end();
         }
         self.bucket.notes().has_copies = true;
@@ -50,7 +50,7 @@ impl BackupScenario {
         }
         self.cluster.until(slow_until).await;
         self.pause(1, 5).await;
-        for site in self.running() {
+        for site in self.running_clusters() {
             self.judge_copy(site, shared).await?;
         }
         Ok(())

@@ -8,13 +8,13 @@ use crate::{
     base::units::Address,
     cluster::{bucket::OutageKind, simulated::End},
     plan::ScenarioOption,
-    run::archive::chains::intact,
+    run::archive::chains::intact_timelines,
 };
 
 impl BackupScenario {
     /// Runs the episode in which the object store fails for 4 to 20 s. Meanwhile production's members restart, are
     /// partitioned, or get a burst of writes.
-    pub(super) async fn outage(&self) -> Checked {
+    pub(super) async fn run_outage(&self) -> Checked {
         self.note("life: outage");
         let cluster = &self.production.cluster;
         let until = self.now() + self.rng.between(4 * SECOND, 20 * SECOND);
@@ -74,7 +74,7 @@ impl BackupScenario {
 
     /// Runs the episode in which a burst of writes overflows the backup's backlog. Sometimes a graceful stop follows at
     /// once, which must leave all writes in the archive.
-    pub(super) async fn burst(&self) -> Checked {
+    pub(super) async fn run_write_burst(&self) -> Checked {
         self.overflow_backlog().await;
         if self.rng.chance(500_000) {
             self.stop_without_loss().await?;
@@ -94,13 +94,13 @@ impl BackupScenario {
 
     /// Runs the episode in which the object store is full, so that the backup can catch up only after retention has
     /// freed space. If the retention period is too long for that, runs an outage instead.
-    pub(super) async fn full_store(&self) -> Checked {
+    pub(super) async fn run_full_store(&self) -> Checked {
         let site = &self.production;
         if !(1..60).contains(&self.bucket.options.retention.as_secs()) {
-            return self.outage().await;
+            return self.run_outage().await;
         }
 
-        for other in self.others() {
+        for other in self.other_clusters() {
             other.cluster.end();
         }
         site.set_busy(false);
@@ -108,7 +108,7 @@ impl BackupScenario {
             self.overflow_backlog().await;
             site.catch_up().await?;
             self.pause(1, 2).await;
-            if intact(&site.bucket).last().is_some_and(has_enough_to_expire) {
+            if intact_timelines(&site.bucket).last().is_some_and(has_enough_to_expire) {
                 self.bucket.set_capacity(Some(self.bucket.used_bytes()));
                 self.trace("life: the store is full".into());
                 site.put(16).await;
@@ -125,18 +125,18 @@ impl BackupScenario {
     }
 
     /// Runs the episode in which all objects of the archive disappear, as when a mount is lost.
-    pub(super) async fn vanish(&self) -> Checked {
+    pub(super) async fn run_archive_loss(&self) -> Checked {
         self.note("life: archive vanished");
         for site in &self.sites {
             site.state().source = None;
         }
-        self.harm(self.running().collect(), || self.bucket.vanish()).await
+        self.harm(self.running_clusters().collect(), || self.bucket.vanish()).await
     }
 
     /// Runs the episode in which one delta or snapshot of production's archive is damaged or deleted, usually a recent
     /// one.
     pub(super) async fn harm_an_object(&self) -> Checked {
-        let Some(timeline) = intact(&self.production.bucket).pop() else { return Ok(()) };
+        let Some(timeline) = intact_timelines(&self.production.bucket).pop() else { return Ok(()) };
         let names: Vec<String> = if self.rng.chance(400_000) {
             timeline.snapshots.iter().map(ToString::to_string).collect()
         } else {
@@ -155,7 +155,7 @@ impl BackupScenario {
         for site in sites {
             site.state().is_harmed = true;
             site.state().stable_since = None;
-            noticed.push(health::notices_harm(site, site.archived(), health::gaps(site)));
+            noticed.push(health::check_damage_is_reported(site, site.archived(), health::gap_count(site)));
         }
         destroy();
         self.audit()?;

@@ -32,7 +32,7 @@ fn reports(site: &Site) -> impl Iterator<Item = Report> {
 }
 
 /// Returns the total number of backup gaps that the running members of `site` report.
-pub(super) fn gaps(site: &Site) -> u64 {
+pub(super) fn gap_count(site: &Site) -> u64 {
     reports(site).map(|report| report.backup.gaps()).sum()
 }
 
@@ -101,8 +101,8 @@ pub(super) async fn is_reported(site: &Site) -> Checked {
 /// Checks that the members of `site` report the destruction of archived objects, unless the backup recovers first, and
 /// that it recovers even without new writes. `revision` and `gaps_before` are the archive's last revision and the
 /// members' gap count before the destruction.
-pub(super) async fn notices_harm(site: &Site, revision: Revision, gaps_before: u64) -> Checked {
-    let looks_broken = || gaps(site) > gaps_before || reports(site).all(|report| report.age > AGE_SLACK);
+pub(super) async fn check_damage_is_reported(site: &Site, revision: Revision, gaps_before: u64) -> Checked {
+    let looks_broken = || gap_count(site) > gaps_before || reports(site).all(|report| report.age > AGE_SLACK);
     let has_recovered = || site.archived() >= revision;
     if !has_recovered() {
         site.wait_for("archive/health: a broken backup looks healthy", || looks_broken() || has_recovered())

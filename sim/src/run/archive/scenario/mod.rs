@@ -102,7 +102,7 @@ impl BackupScenario {
             let twin = self.cluster.sibling((*self.cluster.knobs).clone(), self.rng.bits());
             self.start(&Site::new(twin, self.bucket.for_cluster(Truth::default())));
         }
-        self.settle().await?;
+        self.wait_for_backups().await?;
 
         // With few episodes, the copy finds an archive with one timeline, where a restore has no other reason to be
         // rejected.
@@ -113,26 +113,26 @@ impl BackupScenario {
         }
         for _ in 0..episodes {
             match self.rng.below(14) {
-                0 | 1 => self.disaster().await?,
-                2 | 3 => self.drill().await?,
+                0 | 1 => self.run_disaster().await?,
+                2 | 3 => self.run_restore_drill().await?,
                 4 => self.put_back().await?,
                 5 => self.force_new_cluster().await?,
-                6 | 7 => self.outage().await?,
-                8 => self.burst().await?,
-                9 | 10 => self.clock_step().await?,
-                11 => self.full_store().await?,
-                12 => self.vanish().await?,
+                6 | 7 => self.run_outage().await?,
+                8 => self.run_write_burst().await?,
+                9 | 10 => self.run_clock_step().await?,
+                11 => self.run_full_store().await?,
+                12 => self.run_archive_loss().await?,
                 _ => self.harm_an_object().await?,
             }
-            self.settle().await?;
+            self.wait_for_backups().await?;
         }
         if has_copy { self.run_a_copy().await } else { Ok(()) }
     }
 
     /// Waits until the backups of all running clusters have caught up, and checks the archive. Then destroys most
     /// clusters other than production.
-    async fn settle(&self) -> Checked {
-        for site in self.running() {
+    async fn wait_for_backups(&self) -> Checked {
+        for site in self.running_clusters() {
             site.catch_up().await?;
             health::is_reported(site).await?;
             site.set_busy(self.rng.chance(700_000));
@@ -143,12 +143,12 @@ impl BackupScenario {
         }
         self.pause(1, 6).await;
 
-        for site in self.running() {
+        for site in self.running_clusters() {
             judge_continuity(&self.cluster, &site.bucket);
         }
         self.audit()?;
 
-        for site in self.others() {
+        for site in self.other_clusters() {
             if self.rng.chance(700_000) {
                 site.cluster.end();
             }
@@ -162,13 +162,13 @@ impl BackupScenario {
         self.sites.push(site.clone());
     }
 
-    fn running(&self) -> impl Iterator<Item = &Site> {
+    fn running_clusters(&self) -> impl Iterator<Item = &Site> {
         self.sites.iter().filter(|site| site.exists())
     }
 
     /// Returns the running clusters other than production.
-    fn others(&self) -> impl Iterator<Item = &Site> {
-        self.running().filter(|site| site.bucket.cluster != self.production.bucket.cluster)
+    fn other_clusters(&self) -> impl Iterator<Item = &Site> {
+        self.running_clusters().filter(|site| site.bucket.cluster != self.production.bucket.cluster)
     }
 
     fn empty_cluster(&self) -> SimCluster<AnyHost> {

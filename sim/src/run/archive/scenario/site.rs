@@ -19,7 +19,7 @@ use crate::{
         host::{Host as _, Process},
     },
     history::{Call, Op},
-    run::archive::{POLL_INTERVAL, RECOVERS_WITHIN, chains::intact},
+    run::archive::{POLL_INTERVAL, RECOVERS_WITHIN, chains::intact_timelines},
 };
 
 /// One simulated cluster of the backup scenario, with its view of the shared object store. Clones refer to the same
@@ -96,7 +96,7 @@ impl Site {
 
     /// Returns the chains of all of the cluster's timelines, without damaged objects.
     fn intact_chains(&self) -> impl Iterator<Item = Chain> {
-        intact(&self.bucket).into_iter().flat_map(|timeline| timeline.chains())
+        intact_timelines(&self.bucket).into_iter().flat_map(|timeline| timeline.chains())
     }
 
     async fn work(self) {

@@ -75,10 +75,10 @@ struct End {
     unsent: VecDeque<Option<Bytes>>,
     waker: Option<Waker>,
     /// Whether the writer at this end is waiting for the other end to read and so free up the window.
-    blocked: bool,
+    is_writer_blocked: bool,
     closed: bool,
     /// Whether this end has seen a close or a reset, and so knows that no more data will arrive.
-    over: bool,
+    has_seen_close: bool,
 }
 
 impl End {
@@ -89,7 +89,7 @@ impl End {
     }
 
     fn reset(&mut self) {
-        self.over = true;
+        self.has_seen_close = true;
         self.wake();
     }
 }
@@ -104,7 +104,7 @@ struct Connection {
     stalled: bool,
     /// Whether the client must detect a dead connection by its own timeout. TCP keepalive then resets only the server's
     /// end.
-    watched: bool,
+    client_uses_own_timeout: bool,
     /// An additional chance that the connection breaks at each packet, in parts per million, on top of its link's
     /// faults.
     fragility: u32,
@@ -113,12 +113,12 @@ struct Connection {
 impl Connection {
     /// Simulates a TCP keepalive probe, which resets a half-open connection. The client's end is not reset if `watched`
     /// is set.
-    fn probe(&mut self) {
+    fn probe_keepalive(&mut self) {
         if !self.half_open {
             return;
         }
         let [client, server] = &mut self.ends;
-        if !self.watched {
+        if !self.client_uses_own_timeout {
             client.reset();
         }
         server.reset();
@@ -128,7 +128,7 @@ impl Connection {
 /// The registry of all open simulated TCP connections in a run.
 #[derive(Default)]
 pub(super) struct Connections {
-    opened: u64,
+    opened_count: u64,
     open: BTreeMap<u64, Arc<Mutex<Connection>>>,
     /// For each link (from, to), the time at which its behaviour last changed.
     pub changed: BTreeMap<(Address, Address), Micros>,
@@ -168,8 +168,8 @@ impl<H: Host> Net<H> {
         let ends = [client, server].map(|address| End { address, ..End::default() });
         let connection = Arc::new(Mutex::new(Connection { ends, ..Connection::default() }));
         let mut all = self.connections();
-        all.opened += 1;
-        let number = all.opened;
+        all.opened_count += 1;
+        let number = all.opened_count;
         all.open.insert(number, connection.clone());
         [0, 1].map(|side| Socket { net: self.clone(), connection: connection.clone(), number, side })
     }
@@ -207,7 +207,7 @@ impl<H: Host> Net<H> {
         }
         for socket in self.sockets(|_| true) {
             socket.advance(None);
-            lock(&socket.connection).probe();
+            lock(&socket.connection).probe_keepalive();
         }
     }
 
@@ -234,7 +234,7 @@ impl<H: Host> Socket<H> {
     /// Marks the connection as one whose client must detect silence by its own timeout, without help from TCP
     /// keepalive.
     pub fn set_watched(&self) {
-        lock(&self.connection).watched = true;
+        lock(&self.connection).client_uses_own_timeout = true;
     }
 
     /// Makes the connection likely to break within a few packets, even on a healthy link.
@@ -287,7 +287,7 @@ impl<H: Host> Socket<H> {
         let link = net.link(from, to);
         let link_faults = link.loss + link.late + link.twice + link.echoes;
         if net.rng.chance(link_faults / 64 + connection.fragility) {
-            self.interrupt(&mut connection);
+            self.break_connection(&mut connection);
         }
         // A machine that has rebooted does not know the connection, and resets it.
         if connection.half_open
@@ -310,11 +310,11 @@ impl<H: Host> Socket<H> {
         if net.rng.chance(link.loss) {
             delay += RETRANSMIT_AFTER;
         }
-        net.arrive(sent, sent + delay, Box::new(move || receiver.advance(Some(sequence))));
+        net.schedule_arrival(sent, sent + delay, Box::new(move || receiver.advance(Some(sequence))));
     }
 
     /// Breaks the connection: either resets both ends, or leaves it half open. Does nothing after the fault phase.
-    fn interrupt(&self, connection: &mut Connection) {
+    fn break_connection(&self, connection: &mut Connection) {
         if self.net.is_liveness_phase() || connection.half_open {
             return;
         }
@@ -331,7 +331,7 @@ impl<H: Host> Socket<H> {
         connection.half_open = true;
         let host = &self.net.host;
         let connection = self.connection.clone();
-        host.at(host.now() + KEEPALIVE_AFTER, Box::new(move || lock(&connection).probe()));
+        host.at(host.now() + KEEPALIVE_AFTER, Box::new(move || lock(&connection).probe_keepalive()));
     }
 
     /// Makes the packets that have arrived at this end readable, in order, unless the link is cut or withholds traffic.
@@ -358,14 +358,14 @@ impl<H: Host> Socket<H> {
             if link.cut && !connection.stalled {
                 connection.stalled = true;
                 if self.net.rng.chance(400_000) {
-                    self.interrupt(connection);
+                    self.break_connection(connection);
                 }
             }
             return;
         }
         connection.stalled = false;
         while let Some((true, packet)) = end.incoming.get(end.readable) {
-            end.over |= packet.is_none();
+            end.has_seen_close |= packet.is_none();
             end.readable += 1;
         }
         end.wake();
@@ -382,7 +382,7 @@ impl<H: Host> Socket<H> {
         let end = &mut connection.ends[self.side];
         let next = if end.readable > 0 { end.incoming.front_mut() } else { None };
         let Some((_, Some(packet))) = next else {
-            if end.over || end.closed {
+            if end.has_seen_close || end.closed {
                 return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
             }
             end.waker = Some(context.waker().clone());
@@ -397,7 +397,7 @@ impl<H: Host> Socket<H> {
             end.readable -= 1;
         }
         let writer = &mut connection.ends[1 - self.side];
-        if std::mem::take(&mut writer.blocked) {
+        if std::mem::take(&mut writer.is_writer_blocked) {
             writer.wake();
         }
         Poll::Ready(Ok(taken))
@@ -409,14 +409,14 @@ impl<H: Host> Socket<H> {
             let connection = &mut *lock(&self.connection);
             let unread = connection.ends[1 - self.side].unread_bytes;
             let end = &mut connection.ends[self.side];
-            if end.over {
+            if end.has_seen_close {
                 return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
             }
             if unread < window {
                 return Poll::Ready(Ok(()));
             }
             self.net.probe.count("writer held back by a full window");
-            end.blocked = true;
+            end.is_writer_blocked = true;
             end.waker = Some(context.waker().clone());
             Poll::Pending
         })
@@ -427,7 +427,7 @@ impl<H: Host> Socket<H> {
     pub async fn over(&self) {
         poll_fn(|context| {
             let end = &mut lock(&self.connection).ends[self.side];
-            if end.over {
+            if end.has_seen_close {
                 return Poll::Ready(());
             }
             if !end.waker.as_ref().is_some_and(|waker| waker.will_wake(context.waker())) {

@@ -138,12 +138,12 @@ impl<H: Host> AsyncWrite for TcpStream<H> {
         let capacity = window.saturating_sub(unread + unsent);
         // As in TCP, a write may succeed after the other end has closed, so the caller can still read what arrived
         // before the close.
-        if end.closed || (end.over && is_broken && capacity == 0) {
+        if end.closed || (end.has_seen_close && is_broken && capacity == 0) {
             return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
         }
         if capacity == 0 {
             net.probe.count("writer held back by a full window");
-            end.blocked = true;
+            end.is_writer_blocked = true;
             end.waker = Some(context.waker().clone());
             return Poll::Pending;
         }

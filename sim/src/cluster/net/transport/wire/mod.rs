@@ -156,7 +156,7 @@ impl<H: Host> Net<H> {
     /// process.
     pub(crate) fn use_http_table_files(&self, address: Address, home: PathBuf) {
         let Some(networking) = self.networking(address) else { return };
-        networking.use_table_files(home, table_files::link, table_files::check);
+        networking.use_table_files(home, table_files::simulate_hard_link, table_files::check);
         tokio::spawn(async move {
             loop {
                 tokio::time::sleep(Duration::from_secs(1)).await;
@@ -176,7 +176,8 @@ impl<H: Host> Net<H> {
         let networking = self.networking(address)?;
         let (process, peer_ports) =
             self.lock().endpoints.get(&address).map(|end| (end.process, end.ports.clone()))?;
-        let endpoint = Endpoint::new(member.clone(), self.recording(address, networking.relay_links(member)));
+        let endpoint =
+            Endpoint::new(member.clone(), self.recording_links(address, networking.relay_links(member)));
         let listeners = [self.listen(address, [CLIENT_PORT]), self.listen(address, peer_ports)];
         let ports = networking.serve(member, endpoint, relays, listeners);
         let stop = Box::new(|running: Running<R>| ports.close(running).boxed());
