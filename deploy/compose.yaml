@@ -6,7 +6,7 @@ name: kontiki
 
 x-member: &member
   # The image of `make dist`, after `docker load`.
-  image: ${KONTIKI_IMAGE:-kontiki:3.7.4-kontiki.0.5.0}
+  image: ${KONTIKI_IMAGE:-kontiki:3.7.4-kontiki.0.6.0}
   environment:
     ETCD_DATA_DIR: /var/lib/etcd/data
     ETCD_INITIAL_CLUSTER: m1=http://m1:2380,m2=http://m2:22380,m3=http://m3:32380

@@ -83,7 +83,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: kontiki
-          image: kontiki:3.7.4-kontiki.0.5.0
+          image: kontiki:3.7.4-kontiki.0.6.0
           workingDir: /data
           imagePullPolicy: IfNotPresent
           # Managed membership: docs/guides/kubernetes.md says how to scale, and what happens when a volume is lost.

@@ -1,7 +1,7 @@
 # values.schema.json rejects any key that is not listed here.
 
 # The image of `make dist`. Load it on each node, or name your registry's copy.
-image: kontiki:3.7.4-kontiki.0.5.0
+image: kontiki:3.7.4-kontiki.0.6.0
 # Secrets for that registry, each as NAME or {name: NAME}.
 imagePullSecrets: []
 
