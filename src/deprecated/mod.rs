@@ -37,16 +37,6 @@ pub mod api {
     }
 }
 
-#[cfg(feature = "cli")]
-#[cfg(not(any(madsim, fuzzing)))]
-pub mod check_takeover {
-    /// An old name of [`crate::cli::server::check_takeover::is_requested`].
-    #[deprecated = "use `is_requested`"]
-    pub fn is_asked(args: &[String]) -> bool {
-        crate::cli::server::check_takeover::is_requested(args)
-    }
-}
-
 pub mod net {
     /// The old path of [`crate::server::net::responses`].
     #[deprecated = "use `server::net::responses`"]

@@ -29,8 +29,6 @@ use crate::{
     storage::{OsDisk, Paths},
 };
 
-pub use crate::deprecated::check_takeover::*;
-
 fn is_the_flag(arg: &str) -> bool {
     matches!(arg.strip_suffix("=true").unwrap_or(arg), "--check-takeover" | "-check-takeover")
 }
@@ -38,6 +36,12 @@ fn is_the_flag(arg: &str) -> bool {
 /// Returns whether the server's arguments include `--check-takeover`.
 pub fn is_requested(args: &[String]) -> bool {
     args.iter().any(|arg| is_the_flag(arg))
+}
+
+/// An old name of [`is_requested`].
+#[deprecated = "use `is_requested`"]
+pub fn is_asked(args: &[String]) -> bool {
+    is_requested(args)
 }
 
 /// Runs `--check-takeover` and prints the result. Returns the exit code: 1 if there is a problem, otherwise 0.

@@ -9,9 +9,8 @@ use super::{
     Error,
     index::KeyIndex,
     locators::{LOCATOR_BYTES, RowLocators},
-    range::{RangeChunk, end_of},
     request::{KvBytes, RangeRequest},
-    scan::{ROW_BYTES, RangeScan},
+    scan::{ROW_BYTES, RangeChunk, RangeScan, end_of},
     sort::Item,
     store::{Store, View},
 };

@@ -114,12 +114,12 @@ pub use locators::RowLocators;
 pub(crate) use outline::from_outline;
 #[doc(hidden)]
 pub use quota::{Growth, QUOTAS_MAX};
-pub use range::{RangeChunk, RangeTail};
 pub use request::*;
 #[doc(hidden)]
 pub use rows::{FINISHED, SCHEDULED, compaction_revision};
 pub use saved_index::{Cut, Overtaken, SAVED_INDEX_KEY, SavedIndexName, Unusable};
 pub use saving::Occasion;
+pub use scan::{RangeChunk, RangeTail};
 pub use store::{Store, StoreOptions};
 #[doc(hidden)]
 pub use survey::{DEPTH_MAX, KEY_BYTES_MAX, KeyFacts, Sizes, Walk, prefix_ends};

@@ -3,38 +3,16 @@
 
 use super::{
     Error,
-    index::{Entry, Seen},
+    index::Seen,
     request::{KvBytes, RangeRequest, RangeResponse},
-    scan::RangeScan,
+    scan::{RangeScan, end_of, has_filters, without_value},
     store::{Store, View},
-    values::KvRef,
 };
 use crate::{
     error::{Fault, Refusal},
     table::Tables,
     types::{KeyRange, RangeEnd, Revision},
 };
-
-/// One part of a range's result. A chunk may have no keys, because the work for each is bounded so that other requests
-/// are not delayed.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct RangeChunk {
-    /// The encoded key-values of this chunk, in result order.
-    pub kvs: Vec<KvBytes>,
-    /// The range's revision, count and `more` flag. Set in the last chunk only.
-    pub tail: Option<RangeTail>,
-}
-
-/// The fields of a range response that are delivered with its last chunk, when the whole range has been read.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RangeTail {
-    /// The store's revision when the range began.
-    pub revision: Revision,
-    /// Whether more keys match than the request's limit allowed to return.
-    pub more: bool,
-    /// The number of keys in the range, regardless of the request's filters and limit.
-    pub count: i64,
-}
 
 impl<T: Tables> Store<T> {
     /// Reads a range at the published revision, or at the older one that the request names.
@@ -156,36 +134,4 @@ fn response_from_memory(
     };
     response.kvs.push(kv);
     Some(response)
-}
-
-/// Returns the exclusive end of a multi-key range, or `None` if the range is unbounded or a single key.
-pub(super) fn end_of(range: &KeyRange) -> Option<&[u8]> {
-    match &range.end {
-        RangeEnd::Before(end) => Some(end),
-        RangeEnd::Single | RangeEnd::Unbounded => None,
-    }
-}
-
-/// Returns whether the request filters keys by their mod or create revision.
-pub(super) fn has_filters(request: &RangeRequest) -> bool {
-    let bounds = [
-        request.min_mod_revision,
-        request.max_mod_revision,
-        request.min_create_revision,
-        request.max_create_revision,
-    ];
-    bounds.iter().any(|bound| bound.0 != 0)
-}
-
-/// Encodes the newest key-value of a key without its value, from the key index alone.
-pub(super) fn without_value(head: &Entry) -> KvBytes {
-    KvRef {
-        key: head.key(),
-        created: head.created(),
-        modified: head.at().main,
-        version: head.version(),
-        value: &[],
-        lease: head.lease(),
-    }
-    .encode()
 }

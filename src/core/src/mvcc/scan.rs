@@ -13,7 +13,6 @@ use super::{
     Error,
     index::{Entry, Seen, Size, past_end},
     locators::RowLocator,
-    range::{RangeChunk, RangeTail, end_of, has_filters, without_value},
     request::{KvBytes, RangeRequest, SortOrder, SortTarget},
     rows::decode,
     sort::Sorter,
@@ -24,8 +23,29 @@ use crate::{
     error::{Fault, Refusal},
     knob::Knob,
     table::Tables,
-    types::{RangeEnd, Revision, SubRevision},
+    types::{KeyRange, RangeEnd, Revision, SubRevision},
 };
+
+/// One part of a range's result. A chunk may have no keys, because the work for each is bounded so that other requests
+/// are not delayed.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RangeChunk {
+    /// The encoded key-values of this chunk, in result order.
+    pub kvs: Vec<KvBytes>,
+    /// The range's revision, count and `more` flag. Set in the last chunk only.
+    pub tail: Option<RangeTail>,
+}
+
+/// The fields of a range response that are delivered with its last chunk, when the whole range has been read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RangeTail {
+    /// The store's revision when the range began.
+    pub revision: Revision,
+    /// Whether more keys match than the request's limit allowed to return.
+    pub more: bool,
+    /// The number of keys in the range, regardless of the request's filters and limit.
+    pub count: i64,
+}
 
 /// A key that a range read has found in the index and not yet returned.
 struct Row {
@@ -481,6 +501,38 @@ impl RangeScan {
 /// Returns whether `revision` passes a filter with the bounds `min` and `max`, where 0 means no bound.
 fn within(revision: Revision, min: Revision, max: Revision) -> bool {
     (min.0 == 0 || revision >= min) && (max.0 == 0 || revision <= max)
+}
+
+/// Returns the exclusive end of a multi-key range, or `None` if the range is unbounded or a single key.
+pub(super) fn end_of(range: &KeyRange) -> Option<&[u8]> {
+    match &range.end {
+        RangeEnd::Before(end) => Some(end),
+        RangeEnd::Single | RangeEnd::Unbounded => None,
+    }
+}
+
+/// Returns whether the request filters keys by their mod or create revision.
+pub(super) fn has_filters(request: &RangeRequest) -> bool {
+    let bounds = [
+        request.min_mod_revision,
+        request.max_mod_revision,
+        request.min_create_revision,
+        request.max_create_revision,
+    ];
+    bounds.iter().any(|bound| bound.0 != 0)
+}
+
+/// Encodes the newest key-value of a key without its value, from the key index alone.
+pub(super) fn without_value(head: &Entry) -> KvBytes {
+    KvRef {
+        key: head.key(),
+        created: head.created(),
+        modified: head.at().main,
+        version: head.version(),
+        value: &[],
+        lease: head.lease(),
+    }
+    .encode()
 }
 
 #[cfg(test)]

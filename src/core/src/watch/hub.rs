@@ -14,9 +14,8 @@ use bytes::Bytes;
 
 use super::{
     Create, Frame, HubOptions, StreamId, WatchId, WatchRequest,
-    index::{Span, WatchIndex, WatchKey},
+    index::{Match, Span, WatchIndex, WatchKey},
     ledger::{Lane, Ledger, Reservation},
-    memory::Match,
     split::run_lengths,
     stream::{Queued, Slot, Stream, Watch, bytes_of},
 };

@@ -22,6 +22,13 @@ pub(super) struct WatchKey {
     pub id: WatchId,
 }
 
+/// An event that a watch must get.
+pub(super) struct Match {
+    pub watch: WatchKey,
+    /// The event's position in the list that was matched.
+    pub position: usize,
+}
+
 /// The exclusive end of a watched range. Ends are ordered like keys, and `Unbounded` sorts last.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum End {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use super::{
     Hub, StreamId,
-    index::WatchKey,
+    index::Match,
     ledger::{EVENT_BYTES, Lane, STREAM_BYTES_MIN},
     stream::Stream,
 };
@@ -14,13 +14,6 @@ use crate::{knob::Knob, mvcc::Event};
 /// How many streams that wait for memory are resumed in one poll, so that they can share a history read. Streams with
 /// huge responses are resumed one at a time.
 const UNPARKED_MAX: Knob<usize> = Knob::new("memory.unparked_max", 16, 1..=4);
-
-/// An event that a watch must get.
-pub(super) struct Match {
-    pub watch: WatchKey,
-    /// The event's position in the list that was matched.
-    pub position: usize,
-}
 
 impl Hub {
     /// Matches `events` against the synced watches. The memory budget bounds the number of matches visited. Watches
