@@ -87,7 +87,11 @@ async fn cost_of_a_put(value_bytes: usize, rounds: usize) -> Result<[usize; 3], 
     const PUTS_IN_ROUND: usize = 5;
     let (dir, mut extensions) = (tempfile::tempdir()?, embed::Extensions::default());
     extensions.disable_snap_db = true;
-    let member = embed::start_with(embed::Config::loopback(dir.path().join("data")), extensions).await?;
+    let mut config = embed::Config::loopback(dir.path().join("data"));
+    // Ticks allocate. At the default interval, a busy machine has several of them in every round.
+    config.heartbeat_ms = 5_000;
+    config.election_ms = 50_000;
+    let member = embed::start_with(config, extensions).await?;
     member.ready().await?;
     let (client, before, mut value) = (member.client(), bytes_written(), vec![0_u8; value_bytes]);
     // The cheapest round counts, because ticks and background work fall into others.

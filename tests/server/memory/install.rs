@@ -9,7 +9,11 @@ use kontiki::wire::etcdserverpb::{
     watch_request::RequestUnion,
 };
 use rustix::process::Signal;
-use support::{cluster::Cluster, server::Server, wait::within};
+use support::{
+    cluster::Cluster,
+    server::Server,
+    wait::{eventually, within},
+};
 use tonic::Streaming;
 
 use super::{
@@ -146,7 +150,9 @@ async fn install_that_replaces_all_keys_needs_one_index_despite_slow_clients() {
 
     follower.signal(Signal::STOP);
     lagging.outrun_log().await;
-    leader.ctl().line("del a --prefix --command-timeout=60s").succeed().await;
+    // On a busy machine, this deletion can outlast the server's request timeout. It is safe to repeat.
+    let delete = "del a --prefix --command-timeout=60s";
+    eventually("the keys are deleted", async || leader.ctl().line(delete).run().await.result()).await;
     fill(leader, &prefix("b"), KEYS, 0, 0).await;
     let revision = put_watched(leader, "second").await;
     leader.ctl().line(&format!("compact {revision} --physical --command-timeout=60s")).succeed().await;
