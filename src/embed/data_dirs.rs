@@ -2,15 +2,12 @@
 //!
 //! The WAL's file lock can't do that: like etcd's, it is held by the process, and so excludes only other processes.
 
-use std::{
-    collections::BTreeSet,
-    path::{Path, PathBuf},
-};
+use std::{collections::BTreeSet, path::PathBuf};
 
 use crate::{
     error::Fault,
     server::settings::Config,
-    storage::{Disk as _, OsDisk, Paths},
+    storage::{OsDisk, Paths, placement::resolve},
     sync::{Mutex, lock},
 };
 
@@ -24,7 +21,7 @@ impl Claim {
     pub fn new(config: &Config) -> Result<Self, Fault> {
         let paths = Paths::new(&config.data_dir, config.wal_dir.as_deref());
 
-        let dirs = BTreeSet::from([resolve(&paths.data)?, resolve(&paths.wal)?]);
+        let dirs = BTreeSet::from([resolve(&OsDisk, &paths.data)?, resolve(&OsDisk, &paths.wal)?]);
         let mut in_use = lock(&IN_USE);
         if let Some(dir) = in_use.intersection(&dirs).next() {
             return Err(Fault::Refused(format!(
@@ -35,10 +32,6 @@ impl Claim {
         in_use.extend(dirs.iter().cloned());
         Ok(Self(dirs))
     }
-}
-
-fn resolve(dir: &Path) -> Result<PathBuf, Fault> {
-    OsDisk.resolve(dir).map_err(|error| Fault::io(format!("resolve {}", dir.display()), error))
 }
 
 impl Drop for Claim {

@@ -10,6 +10,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use crate::error::Fault;
+
 /// The access mode for opening a file, which also says whether the file is created or truncated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OpenMode {
@@ -139,7 +141,13 @@ pub(crate) fn remove_durably(disk: &impl Disk, path: &Path) -> io::Result<()> {
     sync_parent(disk, path)
 }
 
-/// Returns the `result` of a removal, or success if there was nothing to remove.
+/// Returns a function that converts an error of the operation `doing` on `path` to a `Fault`.
+pub(crate) fn io_fault_mapper(doing: &str, path: &Path) -> impl Fn(io::Error) -> Fault + use<> {
+    let what = format!("{doing} {}", path.display());
+    move |error| Fault::io(what.clone(), error)
+}
+
+/// Returns the `result` of a removal or a rename, or success if the file was not there.
 pub(super) fn ignore_not_found(result: io::Result<()>) -> io::Result<()> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),

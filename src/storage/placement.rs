@@ -257,7 +257,8 @@ impl<'d, D: Disk> Target<'d, D> {
     }
 }
 
-fn resolve(disk: &impl Disk, path: &Path) -> Result<PathBuf, Fault> {
+/// Calls [`Disk::resolve`], and names `path` in its error.
+pub(crate) fn resolve(disk: &impl Disk, path: &Path) -> Result<PathBuf, Fault> {
     disk.resolve(path).map_err(|error| Fault::io(format!("resolve {}", path.display()), error))
 }
 

@@ -511,6 +511,12 @@ async fn wait_for_startup(
     }
 }
 
+/// Returns a future that completes once `stop` is set or dropped.
+pub(crate) fn stop_future(stop: &watch::Sender<bool>) -> impl Future<Output = ()> + use<> {
+    let mut stopped = stop.subscribe();
+    async move { wait_for_stop(&mut stopped).await }
+}
+
 async fn wait_for_stop(stopped: &mut watch::Receiver<bool>) {
     // A dropped sender also means that the server has stopped.
     drop(stopped.wait_for(|stopped| *stopped).await);

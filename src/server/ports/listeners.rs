@@ -62,9 +62,7 @@ impl Listeners {
 
     /// Completes when a graceful stop begins.
     pub fn stopped(&self) -> impl Future<Output = ()> + use<> {
-        let mut stopped = self.stop.subscribe();
-        // A dropped sender also means that the server has stopped.
-        async move { drop(stopped.wait_for(|stop| *stop).await) }
+        listen::stop_future(&self.stop)
     }
 
     /// Spawns the task that serves a peer port.

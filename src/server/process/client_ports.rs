@@ -3,7 +3,6 @@
 
 use std::{mem::take, sync::Arc};
 
-use futures_util::{FutureExt as _, future::BoxFuture};
 use tokio::{sync::watch, task::JoinSet};
 
 use crate::server::{
@@ -67,7 +66,7 @@ impl ClientPorts {
                 slot_pool.for_port(),
                 metrics.clone(),
                 http_options,
-                wait_for_stop(&stop),
+                listen::stop_future(&stop),
             ));
         }
 
@@ -87,7 +86,7 @@ impl ClientPorts {
                 startup.clone(),
                 gate,
                 options,
-                wait_for_stop(&stop),
+                listen::stop_future(&stop),
             ));
         };
 
@@ -103,10 +102,4 @@ impl ClientPorts {
         }
         Self { clients, clients_http, metrics, slot_pool, tasks, stop, serving_logs }
     }
-}
-
-/// Returns a future that completes once `stop` is set or dropped.
-fn wait_for_stop(stop: &watch::Sender<bool>) -> BoxFuture<'static, ()> {
-    let mut receiver = stop.subscribe();
-    async move { drop(receiver.wait_for(|stop| *stop).await) }.boxed()
 }

@@ -15,18 +15,12 @@ use rustix::{
 
 use crate::{
     error::Fault,
-    storage::{Disk as _, OsDisk, lock_file::means_no_locks},
+    storage::{Disk as _, OsDisk, io_fault_mapper, lock_file::means_no_locks},
 };
 
 /// Builds the corruption error for a backend at `path` that has a missing or damaged file.
 pub(super) fn corruption_fault(path: &Path, why: &str) -> Fault {
     Fault::corrupt(format!("{}: the backend is corrupt ({why})", path.display()))
-}
-
-/// Returns a function that converts an error of the operation `doing` on `path` to a `Fault`.
-fn io_fault_mapper(doing: &str, path: &Path) -> impl Fn(io::Error) -> Fault + use<> {
-    let what = format!("{doing} {}", path.display());
-    move |error| Fault::io(what.clone(), error)
 }
 
 /// Returns the names of the SST files in `dir`, or an empty list if `dir` does not exist.

@@ -1,10 +1,7 @@
 //! Names, lists, locks and renames the WAL's segment files, following etcd's conventions. The WAL's writer and readers
 //! share these helpers.
 
-use std::{
-    io,
-    path::{Path, PathBuf},
-};
+use std::path::{Path, PathBuf};
 
 use crate::{
     error::Fault,
@@ -92,12 +89,6 @@ pub(super) fn lock<F: DiskFile>(file: &mut F, path: &Path) -> Result<(), Fault> 
     )))
 }
 
-/// Treats `NotFound` from an operation on a WAL segment as success. Released segments are purged by another thread than
-/// the log worker, so they may disappear at any time.
-pub(super) fn unless_missing(result: io::Result<()>) -> io::Result<()> {
-    ignore_not_found(result)
-}
-
 /// Renames the WAL segments with sequence numbers below `seq` to `*.wal.broken`, oldest first. Removes any existing
 /// `*.wal.broken` files beforehand.
 pub(super) fn set_aside_before(disk: &impl Disk, dir: &Path, seq: u64) -> Result<(), Fault> {
@@ -113,7 +104,8 @@ pub(super) fn set_aside_before(disk: &impl Disk, dir: &Path, seq: u64) -> Result
     for name in names.iter().filter(|name| name.seq < seq) {
         let path = name.path(dir);
         let renamed = disk.rename(&path, &path.with_extension("wal.broken"));
-        unless_missing(renamed).map_err(set_aside_error)?;
+        // Another thread purges released segments, so this one may be gone.
+        ignore_not_found(renamed).map_err(set_aside_error)?;
     }
     disk.sync_dir(dir).map_err(set_aside_error)
 }

@@ -16,7 +16,7 @@ use super::{
         types::{Kv, Span, show, show_kv},
     },
     lease::precedes,
-    violation::{LISTED_MAX, Violation, violation},
+    violation::{LISTED_MAX, Violation, violation, violation_at},
 };
 use crate::history::{Call, Held, History, Micros, Op, Outcome, Reply};
 
@@ -222,11 +222,6 @@ fn lifetimes(timeline: &Timeline, key: &[u8]) -> Vec<(i64, i64)> {
     lifetimes
 }
 
-/// Builds a violation about holders, which names no call and no watch.
-fn holder_violation(rule: &'static str, at: Micros, text: String) -> Violation {
-    Violation { rule, text, ops: Vec::new(), watches: Vec::new(), at }
-}
-
 /// Checks that each `Leader` response returns the oldest key of the election at the response's revision.
 fn check_leader_responses(history: &History, timeline: &Timeline) -> Vec<Violation> {
     let mut violations = Vec::new();
@@ -280,7 +275,7 @@ pub fn check_with(history: &History, timeline: &Timeline) -> Vec<Violation> {
                     other.client,
                     other.from
                 );
-                violations.push(holder_violation("locks/exclusive", other.from, text));
+                violations.push(violation_at("locks/exclusive", other.from, text));
             }
         }
         let now = newest_revision_at(history, timeline, held.from);
@@ -306,7 +301,7 @@ pub fn check_with(history: &History, timeline: &Timeline) -> Vec<Violation> {
                 show(&kv.key),
                 kv.create_revision
             );
-            violations.push(holder_violation("locks/in-turn", held.from, text));
+            violations.push(violation_at("locks/in-turn", held.from, text));
         }
     }
     violations.truncate(LISTED_MAX);

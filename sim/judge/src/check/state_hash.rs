@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use super::violation::{LISTED_MAX, Violation, violation};
+use super::violation::{LISTED_MAX, Violation, violation, violation_at};
 use crate::history::{Call, Fact, History, Micros, Op, Reply, StateHashFact};
 
 struct StateHash {
@@ -33,10 +33,6 @@ fn state_hashes(history: &History) -> Vec<StateHash> {
     state_hashes
 }
 
-fn state_violation(rule: &'static str, at: Micros, text: String) -> Violation {
-    Violation { rule, text, ops: Vec::new(), watches: Vec::new(), at }
-}
-
 fn check_state_hashes(history: &History) -> Vec<Violation> {
     let mut first: BTreeMap<u64, (u64, u64)> = BTreeMap::new();
     let mut violations = Vec::new();
@@ -50,7 +46,7 @@ fn check_state_hashes(history: &History) -> Vec<Violation> {
                 "at index {} the state of {:x} has the hash {:016x}, and that of {node:x} has {hash:016x}",
                 state_hash.index, state_hash.node, state_hash.hash
             );
-            violations.push(state_violation("state/hash", state_hash.at, text));
+            violations.push(violation_at("state/hash", state_hash.at, text));
         }
     }
     violations
@@ -67,7 +63,7 @@ fn check_revisions(history: &History) -> Vec<Violation> {
                 "at index {} the store of {:x} is at revision {revision}, and that of {node:x} at {known}",
                 applied.index, applied.node
             );
-            violations.push(state_violation("state/revision", applied.at, text));
+            violations.push(violation_at("state/revision", applied.at, text));
         }
     }
     let mut before = 0;
@@ -76,7 +72,7 @@ fn check_revisions(history: &History) -> Vec<Violation> {
         if revision < before {
             let text =
                 format!("at index {index} the store of {node:x} is at revision {revision}, after {before}");
-            violations.push(state_violation("state/revision", Micros(0), text));
+            violations.push(violation_at("state/revision", Micros(0), text));
         }
         before = before.max(revision);
     }

@@ -45,3 +45,8 @@ pub(crate) fn violation(rule: &'static str, text: String, ops: &[&Op]) -> Violat
     let at = ops.iter().map(|op| op.end.unwrap_or(op.start)).max().unwrap_or_default();
     Violation { rule, text, ops: ops.iter().map(|op| op.id).collect(), watches: Vec::new(), at }
 }
+
+/// Creates a violation of `rule` that involves no call and no watch, and was observable from `at`.
+pub(crate) fn violation_at(rule: &'static str, at: Micros, text: String) -> Violation {
+    Violation { rule, text, ops: Vec::new(), watches: Vec::new(), at }
+}

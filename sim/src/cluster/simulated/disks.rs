@@ -157,11 +157,6 @@ impl<H: Host> SimCluster<H> {
         Ok(())
     }
 
-    /// Returns a copy of the backend of the member at `address`, to be used as a backup.
-    pub(crate) fn backup(&self, address: Address) -> Option<MemBackend> {
-        self.slot(address, |slot| slot.tables.crash(usize::MAX))
-    }
-
     /// Copies the disk and backend of `member` to `address` in the cluster `to`, in the state that they would have if
     /// the process were ended now by `end`.
     pub(crate) fn copy_member(&self, member: Address, end: End, to: &Self, address: Address) {

@@ -205,7 +205,7 @@ impl<H: Host> Disaster<'_, H> {
             if let Some(member) = self.read().await?.first()
                 && (self.backup.is_none() || self.rng.chance(300_000))
             {
-                self.backup = self.cluster.backup(*member);
+                self.backup = self.cluster.copy_of_tables(*member);
                 self.write_and_check(SECOND).await?;
             }
             self.stop_some().await;

@@ -20,8 +20,8 @@ use crate::{
     node::{Condition, MemberRecord, RepairEvent},
     server::member::StopReason,
     storage::{
-        Disk, OpenMode, Paths, SnapDb, StagedFile, damaged_dirs, placement, read_all, remove_durably,
-        wal::Identity,
+        Disk, OpenMode, Paths, SnapDb, StagedFile, damaged_dirs, io_fault_mapper, placement, read_all,
+        remove_durably, wal::Identity,
     },
     types::{ClusterId, Index, NodeId},
 };
@@ -69,11 +69,6 @@ pub(super) enum OldWal {
     Delete,
 }
 
-fn failed(doing: &str, path: &Path) -> impl Fn(io::Error) -> Fault + use<> {
-    let what = format!("{doing} {}", path.display());
-    move |error| Fault::io(what.clone(), error)
-}
-
 const fn lost_entries() -> Condition {
     Condition::LostEntries
 }
@@ -88,7 +83,7 @@ fn read(disk: &impl Disk, path: &Path) -> io::Result<Damage> {
 }
 
 fn write(disk: &impl Disk, dir: &Path, name: &str, bytes: &[u8]) -> Result<(), Fault> {
-    StagedFile::replace(disk, dir, name, bytes).map_err(failed("write", &dir.join(name)))
+    StagedFile::replace(disk, dir, name, bytes).map_err(io_fault_mapper("write", &dir.join(name)))
 }
 
 pub(crate) fn marker(paths: &Paths) -> PathBuf {
@@ -103,7 +98,7 @@ pub(crate) fn is_marked(disk: &impl Disk, paths: &Paths) -> bool {
 pub(super) fn remove_marker(disk: &impl Disk, paths: &Paths) -> Result<(), Fault> {
     let path = marker(paths);
     match remove_durably(disk, &path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed("remove", &path)(error)),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(io_fault_mapper("remove", &path)(error)),
         Ok(()) | Err(_) => Ok(()),
     }
 }
@@ -146,7 +141,7 @@ pub(super) fn download_path(paths: &Paths) -> PathBuf {
 /// installs it.
 pub(super) fn keep_body(disk: &impl Disk, paths: &Paths, index: Index) -> Result<(), Fault> {
     let received = paths.received(index);
-    let fault = failed("save", &received);
+    let fault = io_fault_mapper("save", &received);
     disk.rename(&download_path(paths), &received).map_err(&fault)?;
     disk.sync_dir(&paths.snap).map_err(&fault)
 }
@@ -198,7 +193,7 @@ impl Damage {
             }
             // Startup gives a better error message for a directory that can't be read.
             Err(_) if !is_marked(disk, paths) => Ok(None),
-            Err(error) => Err(failed("read", &path)(error)),
+            Err(error) => Err(io_fault_mapper("read", &path)(error)),
         }
     }
 
@@ -239,12 +234,12 @@ impl Damage {
     /// Moves the member's files into a `damaged-N` directory, and returns that directory's path. After this, the member
     /// can't start until a repair finishes.
     pub fn move_aside(&mut self, disk: &impl Disk, paths: &Paths, old_wal: OldWal) -> Result<PathBuf, Fault> {
-        let names = disk.list(&paths.data).map_err(failed("list", &paths.data))?;
+        let names = disk.list(&paths.data).map_err(io_fault_mapper("list", &paths.data))?;
         let existing_numbers = damaged_dirs::numbers(&names);
         let next_number = existing_numbers.last().map_or(1, |last| last.saturating_add(1));
         let number = *self.evidence.get_or_insert(next_number);
         let dir = evidence(paths, number);
-        let fault = failed("move the damaged files to", &dir);
+        let fault = io_fault_mapper("move the damaged files to", &dir);
         if self.moved {
             self.remove_unfinished(disk, paths)?;
             return Ok(dir);
@@ -257,7 +252,7 @@ impl Damage {
         disk.create_dir_all(&dir).map_err(&fault)?;
         write(disk, &dir, "cause.txt", format!("{}\n", self.cause).as_bytes())?;
         if old_wal == OldWal::Delete {
-            placement::remove_wal(disk, paths).map_err(failed("remove the WAL from", &paths.wal))?;
+            placement::remove_wal(disk, paths).map_err(io_fault_mapper("remove the WAL from", &paths.wal))?;
         }
         placement::move_member(disk, paths, &Paths::new(&dir, None)).map_err(&fault)?;
         self.moved = true;
@@ -278,7 +273,7 @@ impl Damage {
             return Ok(());
         }
         let unfinished = evidence(paths, number).join("unfinished");
-        let fault = failed("move the files of an interrupted repair to", &unfinished);
+        let fault = io_fault_mapper("move the files of an interrupted repair to", &unfinished);
         let _ = disk.remove_dir_all(&unfinished);
         placement::move_member(disk, paths, &Paths::new(&unfinished, None)).map_err(&fault)?;
         disk.remove_dir_all(&unfinished).map_err(&fault)

@@ -111,13 +111,7 @@ impl Cluster {
     async fn save(&self) -> io::Result<()> {
         let dir = self.dir.clone();
         let content = serde_json::to_vec(&Saved { peer_urls: self.peer_urls.clone() })?;
-        tokio::task::spawn_blocking(move || {
-            let mut file = StagedFile::create(OsDisk, &dir, FILE, 0)?;
-            file.write(&content)?;
-            file.sync()?;
-            file.keep().map(drop)
-        })
-        .await?
+        tokio::task::spawn_blocking(move || StagedFile::replace(&OsDisk, &dir, FILE, &content)).await?
     }
 }
 

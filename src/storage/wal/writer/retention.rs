@@ -7,7 +7,7 @@ use super::Wal;
 use crate::{
     error::Fault,
     storage::{
-        Disk,
+        Disk, ignore_not_found,
         wal::segment::{self, Name},
     },
     types::Index,
@@ -44,7 +44,8 @@ impl Surplus {
         paths.extend(self.names.iter().map(|name| name.path(&self.dir)));
 
         for path in paths {
-            segment::unless_missing(disk.remove_file(&path))
+            // More than one thread removes released segments, so this one may be gone.
+            ignore_not_found(disk.remove_file(&path))
                 .map_err(|error| Fault::io(format!("removing {}", path.display()), error))?;
         }
         Ok(())

@@ -30,7 +30,7 @@ use crate::{
         Exemption,
         api::refusals::is_circumstantial,
         kv::claims::{Claims, Owner, Timeline, claim_of},
-        violation::{LISTED_MAX, Violation, violation},
+        violation::{LISTED_MAX, Violation, violation, violation_at},
     },
     history::{Call, History, Outcome, Reply},
 };
@@ -193,7 +193,7 @@ fn check_backend_rows(timeline: &Timeline) -> Option<Violation> {
         let expected = timeline.model.changes(revision);
         if found != expected {
             let text = format!("revision {revision} has the rows {found:?}, not {expected:?}");
-            return Some(Violation { rule: "linear/rows", text, ops: Vec::new(), watches: Vec::new(), at });
+            return Some(violation_at("linear/rows", at, text));
         }
     }
     None

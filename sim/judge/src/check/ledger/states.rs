@@ -26,7 +26,7 @@ use crate::{
             order::Written,
             types::{Kv, show},
         },
-        violation::Violation,
+        violation::{Violation, violation_at},
     },
     history::{Call, History, Micros, Op, Outcome, Reply, Up},
 };
@@ -170,7 +170,7 @@ impl<'a> States<'a> {
                 _ => states.read_store(&mut state),
             };
             if let Err((rule, text)) = read {
-                return Err(Violation { rule, text, ops: Vec::new(), watches: Vec::new(), at: row.at });
+                return Err(violation_at(rule, row.at, text));
             }
             states.all.push(state);
         }

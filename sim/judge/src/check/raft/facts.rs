@@ -1,7 +1,7 @@
 //! Helpers that the rules of the Raft oracle share, for iterating over recorded messages and collecting violations.
 
 use crate::{
-    check::violation::{LISTED_MAX, Violation},
+    check::violation::{LISTED_MAX, Violation, violation_at},
     history::{Boot, EntryFact, Fact, History, LogFact, MessageFact, Micros},
 };
 
@@ -12,7 +12,7 @@ pub(super) struct Found(pub(super) Vec<Violation>);
 impl Found {
     pub(super) fn report(&mut self, rule: &'static str, at: Micros, text: String) {
         if self.0.iter().filter(|violation| violation.rule == rule).count() < LISTED_MAX {
-            self.0.push(Violation { rule, text, ops: Vec::new(), watches: Vec::new(), at });
+            self.0.push(violation_at(rule, at, text));
         }
     }
 }

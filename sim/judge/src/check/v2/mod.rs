@@ -13,7 +13,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use kontiki::v2::{Action, ErrorCode, Event, KEYS, Method, Node};
 
 use self::model::{Entry, Model, is_below, is_deletion, is_hidden, refreshes};
-use super::{Violation, violation::LISTED_MAX};
+use super::{
+    Violation,
+    violation::{LISTED_MAX, violation_at},
+};
 use crate::{
     check::Exemption,
     history::v2::{V2Op, V2Response},
@@ -45,7 +48,7 @@ impl<'a> Completed<'a> {
 
     fn violation(self, rule: &'static str, expected: impl std::fmt::Display) -> Violation {
         let text = format!("{:?} got {:?}, but {expected}", self.op.request, self.response.result);
-        Violation { rule, text, ops: Vec::new(), watches: Vec::new(), at: self.response.end }
+        violation_at(rule, self.response.end, text)
     }
 
     /// Returns a violation of `rule` unless the response `is_right`.
