@@ -21,6 +21,8 @@ mod endpoint;
 #[cfg(not(madsim))]
 mod explain;
 #[cfg(not(madsim))]
+mod file_checks;
+#[cfg(not(madsim))]
 mod greeting;
 #[cfg(not(madsim))]
 mod held_handshake;

@@ -34,6 +34,7 @@ use super::{
     certificates::{self, FileError},
     client_certificates::ClientCertificates,
     explain::{TlsCause, TlsFailure, explained},
+    file_checks::FileChecks,
     held_handshake::INSPECTION_PROTOCOL,
     reload::Reloaded,
     server_name::{Hello, accept_hello, restoring_suites},
@@ -48,10 +49,6 @@ use crate::{
 
 /// The timeout for a TLS handshake, as in etcd.
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// How long a handshake waits for the TLS files to be checked for changes and reloaded. After that it uses the content
-/// loaded before.
-const RELOAD_WAIT_MAX: Duration = Duration::from_millis(500);
 
 /// A part of the TLS configuration that is reloaded as a unit: the server certificate and key, the client certificate
 /// and key, the trusted CAs, or the revocation list.
@@ -240,13 +237,22 @@ impl Tls {
     /// Reloads the TLS files that have changed and returns their content. If a file is unusable or slow to read, its
     /// previous content is returned.
     pub(super) async fn current(self: &Arc<Self>) -> io::Result<Loaded> {
-        let refreshed = join_all(self.parts().map(|part| {
+        let checks = self.parts().map(|part| {
             let this = Arc::clone(self);
-            tokio::task::spawn_blocking(move || this.refresh(part))
-        }));
-        // If another thread is reading, or reading takes long, go on with the content that is loaded.
-        let _ = tokio::time::timeout(RELOAD_WAIT_MAX, refreshed).await;
+            // `refresh` also stores its error, for `loaded` and `file_errors`.
+            self.checks(part).run(move || drop(this.refresh(part)))
+        });
+        join_all(checks).await;
         self.loaded()
+    }
+
+    fn checks(&self, part: Part) -> &FileChecks {
+        match part {
+            Part::ServerCert => &self.server_cert.checks,
+            Part::ClientCert => &self.client_cert.checks,
+            Part::Roots => &self.roots.checks,
+            Part::Revoked => &self.revoked_serials.checks,
+        }
     }
 
     /// Returns a number that rises whenever one of the files is loaded anew. It is 0 without any files.
