@@ -55,8 +55,48 @@ test_members_and_authorities_expire() {
 
     mv member.key mislaid.key
     named 1 tls_files_invalid
-    advised said 'Put a matching certificate and key in place'
+    advised said 'Put complete and valid files in place'
     mv mislaid.key member.key
+    gone 1 tls_files_invalid
+}
+
+test_incomplete_copies_and_hung_reads_keep_the_earlier_content() {
+    valid ca ca
+    valid other other
+    valid member ca
+    valid client other
+    # A block that was cut off from the start does not prevent reloads.
+    { head -n 4 ca.crt && cat ca.crt; } >trusted.crt
+    start_cluster 1 "${TLS[@]}"
+    cat trusted.crt other.crt >whole.crt
+    cp whole.crt bundle && mv bundle trusted.crt
+    as_client client get key
+
+    head -n -3 whole.crt >bundle && mv bundle trusted.crt
+    as_client client get key
+    named 1 tls_files_invalid
+    has_text m1.log 'failed to load TLS files*trusted.crt: the PEM block of a certificate is cut off'
+    cp whole.crt bundle && mv bundle trusted.crt
+    gone 1 tls_files_invalid
+
+    # A rejected file is read again at each handshake, but logged once.
+    logged=$(grep -c 'ignoring certificates' m1.log)
+    cp member.crt whole.crt
+    head -n 4 whole.crt >bundle && mv bundle member.crt
+    for _ in 1 2 3; do as_client client get key; done
+    [ "$(grep -c 'ignoring certificates' m1.log)" = "$logged" ]
+    [ "$(grep -c 'failed to load TLS files.*member.crt' m1.log)" = 1 ]
+    cp whole.crt bundle && mv bundle member.crt
+    as_client client get key
+    gone 1 tls_files_invalid
+
+    # Opening a pipe without a writer hangs.
+    mkfifo pipe
+    ln pipe bundle && mv bundle member.crt
+    eventually has_text m1.log 'problem began*member.crt or member.key: the read hangs'
+    as_client client get key
+    mv whole.crt member.crt
+    : >pipe
     gone 1 tls_files_invalid
 }
 

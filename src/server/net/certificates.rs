@@ -52,45 +52,68 @@ fn read(path: &str) -> Result<Vec<u8>, FileError> {
     })
 }
 
-/// Reads a PEM file and returns the DER of each block whose label satisfies `is_wanted`. Fails if there is no such
-/// block.
-fn read_certificate_blocks(path: &str, is_wanted: fn(&str) -> bool) -> Result<Vec<Vec<u8>>, FileError> {
+/// The certificates of a PEM file.
+struct CertificateBlocks {
+    /// The DER of each complete block. There is at least one.
+    complete: Vec<Vec<u8>>,
+    /// The number of blocks that are cut off or malformed.
+    skipped: usize,
+}
+
+/// Reads the blocks of a PEM file whose label satisfies `is_wanted`. Fails if none of them is complete.
+fn read_certificate_blocks(path: &str, is_wanted: fn(&str) -> bool) -> Result<CertificateBlocks, FileError> {
     let file = read(path)?;
-    let found: Vec<_> = pem::blocks(&file)
+    let complete: Vec<_> = pem::blocks(&file)
         .into_iter()
         .filter(|block| is_wanted(&block.label))
         .map(|block| block.der)
         .collect();
+    if complete.is_empty() {
+        return Err(FileError::content(path, "no certificate found (PEM, BEGIN CERTIFICATE)"));
+    }
     // etcd starts with such a file, so it is no error.
-    let skipped = pem::count_begun(&file, is_wanted).saturating_sub(found.len());
+    let skipped = pem::count_begun(&file, is_wanted).saturating_sub(complete.len());
+    Ok(CertificateBlocks { complete, skipped })
+}
+
+/// Call this only once the file has been accepted. A rejected file is read again at each handshake.
+fn warn_of_skipped_blocks(path: &str, skipped: usize) {
     if skipped > 0 {
         tracing::warn!(path, skipped, "ignoring certificates whose PEM block is cut off or malformed");
     }
-    if found.is_empty() {
-        return Err(FileError::content(path, "no certificate found (PEM, BEGIN CERTIFICATE)"));
-    }
-    Ok(found)
+}
+
+/// The content of a file of trusted CAs.
+pub(super) struct TrustedCas {
+    pub certificates: Vec<Certificate>,
+    /// The number of PEM blocks that are cut off or malformed.
+    pub skipped_blocks: usize,
 }
 
 /// Reads a PEM file of trusted CA certificates. Like etcd, it also accepts older labels such as `X509 CERTIFICATE`.
-pub(super) fn read_trusted_cas(path: &str) -> Result<Vec<Certificate>, FileError> {
+/// Fails if more than `skipped_blocks_max` of its blocks are cut off or malformed.
+pub(super) fn read_trusted_cas(path: &str, skipped_blocks_max: usize) -> Result<TrustedCas, FileError> {
     let blocks = read_certificate_blocks(path, |label| label.ends_with("CERTIFICATE"))?;
+    if blocks.skipped > skipped_blocks_max {
+        return Err(FileError::content(path, "the PEM block of a certificate is cut off or malformed"));
+    }
     let mut certificates = Vec::new();
-    for (index, der) in blocks.iter().enumerate() {
+    for (index, der) in blocks.complete.iter().enumerate() {
         match Certificate::parse(der) {
             Ok(certificate) => certificates.push(certificate),
             Err(why) => return Err(FileError::content(path, format!("certificate {}: {why}", index + 1))),
         }
     }
-    Ok(certificates)
+    warn_of_skipped_blocks(path, blocks.skipped);
+    Ok(TrustedCas { certificates, skipped_blocks: blocks.skipped })
 }
 
-/// Reads a certificate chain from a PEM file. Returns the parsed leaf, and the DER of all certificates including the
+/// Reads a certificate chain from a PEM file. Returns the parsed leaf, and the blocks of all certificates including the
 /// leaf. The others are not parsed, because the remote end verifies them.
-fn read_chain(path: &str) -> Result<(Certificate, Vec<CertificateDer<'static>>), FileError> {
+fn read_chain(path: &str) -> Result<(Certificate, CertificateBlocks), FileError> {
     let blocks = read_certificate_blocks(path, |label| label == "CERTIFICATE")?;
-    let leaf = Certificate::parse(&blocks[0]).map_err(|why| FileError::content(path, why))?;
-    Ok((leaf, blocks.into_iter().map(Into::into).collect()))
+    let leaf = Certificate::parse(&blocks.complete[0]).map_err(|why| FileError::content(path, why))?;
+    Ok((leaf, blocks))
 }
 
 /// Loads a certificate chain and its private key from the two files, and checks that the key matches. Returns the
@@ -100,7 +123,7 @@ pub(super) fn load_identity(
     key: &str,
     provider: &CryptoProvider,
 ) -> Result<(Certificate, Arc<CertifiedKey>), FileError> {
-    let (leaf, chain) = read_chain(certificate)?;
+    let (leaf, blocks) = read_chain(certificate)?;
     let private = PrivateKey::from_pem(&read(key)?).map_err(|why| FileError::content(key, why))?;
     if private.public_key() != leaf.key {
         let why = format!("private key does not match public key of the certificate in {certificate}");
@@ -111,6 +134,8 @@ pub(super) fn load_identity(
         .key_provider
         .load_private_key(PrivateKeyDer::Pkcs8(der.into()))
         .map_err(|error| FileError::content(key, error))?;
+    warn_of_skipped_blocks(certificate, blocks.skipped);
+    let chain = blocks.complete.into_iter().map(CertificateDer::from).collect();
     Ok((leaf, Arc::new(CertifiedKey::new(chain, signer))))
 }
 

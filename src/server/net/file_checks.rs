@@ -15,11 +15,13 @@ use crate::sync::{Mutex, lock};
 /// How long after its beginning a check is waited for. After that, handshakes use the content that was loaded before.
 const CHECK_WAIT_MAX: Duration = Duration::from_millis(500);
 
+/// How long a check runs before it is reported as hung. A busy machine alone must not cause that report.
+const HUNG_AFTER: Duration = Duration::from_secs(10);
+
 /// One check of the files, which is running or has ended.
 #[derive(Clone, Debug)]
 struct Check {
-    /// When handshakes stop waiting for this check.
-    deadline: Instant,
+    began: Instant,
     /// Nothing is sent on this channel. It closes when the check ends, even by a panic.
     running: watch::Receiver<()>,
 }
@@ -31,16 +33,16 @@ impl Check {
             check_files();
             drop(sender);
         });
-        Self { deadline: Instant::now() + CHECK_WAIT_MAX, running }
+        Self { began: Instant::now(), running }
     }
 
     fn is_running(&self) -> bool {
         self.running.has_changed().is_ok()
     }
 
-    /// Waits until the check has ended, or its deadline has passed.
+    /// Waits until the check has ended, or has run for [`CHECK_WAIT_MAX`].
     async fn wait(&mut self) {
-        let _ = timeout_at(self.deadline, self.running.changed()).await;
+        let _ = timeout_at(self.began + CHECK_WAIT_MAX, self.running.changed()).await;
     }
 }
 
@@ -65,6 +67,12 @@ impl FileChecks {
         self.join_or_start(check_files).wait().await;
     }
 
+    /// Returns whether a check has been running for [`HUNG_AFTER`].
+    pub fn is_hung(&self) -> bool {
+        let latest = lock(&self.latest);
+        latest.as_ref().is_some_and(|check| check.is_running() && check.began.elapsed() >= HUNG_AFTER)
+    }
+
     fn join_or_start(&self, check_files: impl FnOnce() + Send + 'static) -> Check {
         let mut latest = lock(&self.latest);
         match &*latest {
@@ -84,9 +92,9 @@ mod tests {
     use super::*;
 
     /// Returns checks of which one is running, until the returned sender is dropped.
-    fn with_running_check(deadline: Instant) -> (FileChecks, watch::Sender<()>) {
+    fn with_running_check(began: Instant) -> (FileChecks, watch::Sender<()>) {
         let (sender, running) = watch::channel(());
-        let latest = Mutex::new(Some(Check { deadline, running }));
+        let latest = Mutex::new(Some(Check { began, running }));
         (FileChecks { latest }, sender)
     }
 
@@ -102,15 +110,18 @@ mod tests {
         let (checks, running) = with_running_check(Instant::now() + Duration::from_secs(3600));
         let mut handshake = pin!(starts_check(&checks));
         assert_eq!(handshake.as_mut().now_or_never(), None);
+        assert!(!checks.is_hung());
         drop(running);
         assert!(handshake.await);
     }
 
     #[tokio::test]
     async fn no_check_is_started_while_one_hangs() {
-        let (checks, running) = with_running_check(Instant::now());
+        let (checks, running) = with_running_check(Instant::now() - HUNG_AFTER);
         assert!(!starts_check(&checks).await);
+        assert!(checks.is_hung());
         drop(running);
+        assert!(!checks.is_hung());
         assert!(starts_check(&checks).await);
     }
 }

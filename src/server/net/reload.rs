@@ -71,9 +71,14 @@ impl<T: Clone> Reloaded<T> {
         }
     }
 
-    /// Returns why the files could not be loaded at the last attempt.
+    /// Returns why the files could not be loaded at the last attempt, or that the current attempt hangs. That error
+    /// names `paths`.
     #[cfg_attr(fuzzing, allow(dead_code))]
-    pub fn error(&self) -> Option<FileError> {
+    pub fn error(&self, paths: &str) -> Option<FileError> {
+        if self.checks.is_hung() {
+            let why = "the read hangs; check the file system".to_owned();
+            return Some(FileError::Open { path: paths.to_owned(), why });
+        }
         lock(&self.state).error.clone()
     }
 

@@ -148,11 +148,16 @@ impl Tls {
             Part::ClientCert => self
                 .client_cert
                 .refresh(&[client_cert, client_key], || self.load_identity(client_cert, client_key)),
-            Part::Roots => self.roots.refresh(&[trusted_ca], || Roots::of_file(trusted_ca).map(Arc::new)),
+            Part::Roots => self.roots.refresh(&[trusted_ca], || self.load_roots()),
             Part::Revoked => {
                 self.revoked_serials.refresh(&[crl], || certificates::read_revoked_serials(crl).map(Arc::new))
             }
         }
+    }
+
+    fn load_roots(&self) -> Result<Arc<Roots>, FileError> {
+        let previous = self.roots.get().ok();
+        Roots::of_file(&self.files.trusted_ca, previous.as_deref()).map(Arc::new)
     }
 
     /// Loads a certificate chain and its private key from their files, and logs the certificate.
@@ -264,14 +269,15 @@ impl Tls {
             + self.revoked_serials.loads()
     }
 
-    /// Returns why files could not be loaded when they were last checked for changes.
+    /// Returns why files could not be loaded when they were last checked for changes, and which checks hang.
     #[cfg_attr(fuzzing, allow(dead_code))]
     pub(crate) fn file_errors(&self) -> Vec<FileError> {
+        let TlsFiles { cert, key, client_cert, client_key, trusted_ca, crl, .. } = &self.files;
         let errors = [
-            self.server_cert.error(),
-            self.client_cert.error(),
-            self.roots.error(),
-            self.revoked_serials.error(),
+            self.server_cert.error(&format!("{cert} or {key}")),
+            self.client_cert.error(&format!("{client_cert} or {client_key}")),
+            self.roots.error(trusted_ca),
+            self.revoked_serials.error(crl),
         ];
         errors.into_iter().flatten().collect()
     }

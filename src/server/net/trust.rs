@@ -40,16 +40,23 @@ pub(super) struct Roots {
     pub(super) pool: Pool,
     /// The subjects of the trusted CAs. A server sends them to its clients, which use them to choose a certificate.
     subjects: Vec<DistinguishedName>,
+    /// The number of PEM blocks in the CA file that are cut off or malformed.
+    skipped_blocks: usize,
 }
 
 impl Roots {
-    /// Loads the trusted certificates from the PEM file at `path`, and logs each one.
-    pub(super) fn of_file(path: &str) -> Result<Self, FileError> {
-        let certificates = certificates::read_trusted_cas(path)?;
-        for certificate in &certificates {
+    /// Loads the trusted certificates from the PEM file at `path`, and logs each one. `previous` is what was
+    /// loaded from that file before.
+    pub(super) fn of_file(path: &str, previous: Option<&Self>) -> Result<Self, FileError> {
+        // A block that has become malformed means an incomplete copy. Loading the rest would lock out the clients of
+        // that CA, whom etcd goes on admitting, because it never reloads CAs.
+        let skipped_blocks_max = previous.map_or(usize::MAX, |roots| roots.skipped_blocks);
+        let trusted = certificates::read_trusted_cas(path, skipped_blocks_max)?;
+        for certificate in &trusted.certificates {
             certificates::log_loaded(path, certificate);
         }
-        Ok(Self::new(certificates.into_iter().collect()))
+        let roots = Self::new(trusted.certificates.into_iter().collect());
+        Ok(Self { skipped_blocks: trusted.skipped_blocks, ..roots })
     }
 
     /// Loads the operating system's trusted certificates, skipping malformed ones.
@@ -87,7 +94,7 @@ impl Roots {
 
     fn new(pool: Pool) -> Self {
         let subjects = pool.subjects().cloned().map(DistinguishedName::from).collect();
-        Self { pool, subjects }
+        Self { pool, subjects, skipped_blocks: 0 }
     }
 }
 

@@ -91,11 +91,11 @@ impl<'c> Findings<'c> {
         for (member, report) in self.reports() {
             let Some(error) = report.tls_file_errors.first() else { continue };
             let summary = format!(
-                "Member {} can't load its TLS files ({error}). It goes on with their earlier content, but could not start.",
+                "Member {} can't load its TLS files ({error}). It goes on with their earlier content, which a restart would lose.",
                 label(member)
             );
-            let advice =
-                "Put a matching certificate and key in place, readable for the member, before it restarts.";
+            let advice = "Put complete and valid files in place, readable for the member, before it restarts. A \
+                          certificate and its key must match.";
             self.add(Severity::Warning, Kind::TlsFilesInvalid, member.id, summary, advice);
         }
         for uses in self.uses(|report| &report.certificates) {
