@@ -93,6 +93,7 @@ test_incomplete_copies_and_hung_reads_keep_the_earlier_content() {
     # Opening a pipe without a writer hangs.
     mkfifo pipe
     ln pipe bundle && mv bundle member.crt
+    advised m1.log 'the read hangs; check the file system'
     eventually has_text m1.log 'problem began*member.crt or member.key: the read hangs'
     as_client client get key
     mv whole.crt member.crt
